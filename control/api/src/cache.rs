@@ -151,7 +151,7 @@ fn load_files(
 pub fn pin(client: &Client, paths: &[String], blocks_in_flight: u16, progress: &dyn Progress) -> Result<Report, Error> {
     let rules = client.cache_rules()?;
     let cluster = crate::status(client)?;
-    let mut targets = paths.iter().map(|path| client.stat(path)).collect::<Result<Vec<_>, _>>()?;
+    let mut targets = client.stat_all(paths).map(|(_, found)| found).collect::<Result<Vec<_>, _>>()?;
     targets.sort_by(|one, other| one.path.cmp(&other.path));
     targets.dedup_by(|one, other| one.path == other.path);
     let outermost = outermost_paths(&targets);

@@ -34,12 +34,12 @@ pub(crate) fn list(attempt: &Attempt, enter: &dyn Fn(&Entry) -> Result<(), Error
     let mut lister =
         Lister { attempt, enter, files: Vec::new(), share: Share::default(), entries: 0, is_complete: false };
     let first = attempt.task.after.as_ref().map_or(0, |after| after.root);
-    for (root, path) in (0..).zip(&attempt.job.paths).skip(first as usize) {
+    for (root, (path, found)) in (first..).zip(attempt.client.stat_all(attempt.job.paths.iter().skip(first as usize))) {
         let mut at = Cursor { root, names: Vec::new() };
         if lister.is_beyond(&at) {
             break;
         }
-        lister.visit_path(&mut at, path)?;
+        lister.visit_found(&mut at, path, found)?;
     }
     // A copy leaves its success markers to a final task. Its last share does not know whether the others have any.
     let has_markers =
@@ -74,8 +74,8 @@ impl Lister<'_> {
         after.names.strip_prefix(&at.names[..])
     }
 
-    fn visit_path(&mut self, at: &mut Cursor, path: &str) -> Result<(), Error> {
-        match self.attempt.client.stat(path) {
+    fn visit_found(&mut self, at: &mut Cursor, path: &str, found: Result<FileInfo, Error>) -> Result<(), Error> {
+        match found {
             Ok(info) => self.visit(at, Entry { root: at.root as usize, path: path.to_owned(), info }),
             Err(error) => self.skip(at, error),
         }
@@ -107,7 +107,8 @@ impl Lister<'_> {
         let resumed = self.way_down(at).and_then(<[_]>::first).cloned();
         if let Some(name) = &resumed {
             at.names.push(name.clone());
-            self.visit_path(at, &path_of(name))?;
+            let path = path_of(name);
+            self.visit_found(at, &path, self.attempt.client.stat(&path))?;
             at.names.pop();
         }
         if self.is_complete {

@@ -31,7 +31,7 @@
 //! | `mapped/` | reads through memory that is shared with a local worker |
 //! | `write/` | files being written |
 //! | `draft/` | [`Draft`]: an open file that can be changed anywhere, and is published as a whole |
-//! | `transfer/` | copies; loads, persists, reads and writes of many files |
+//! | `transfer/` | copies; loads, persists, reads and writes of many files; calls in parallel |
 //! | `admin/` | pins and quotas, jobs, lineage, masters, workers |
 //! | `blocking/` | [`Client`] and the other blocking types, interruption, and [`ReadQueue`] |
 //! | `activity/` | counts calls by directory and kind, and reports them for `citius top` |
@@ -92,6 +92,7 @@ pub use read::links::is_link;
 pub use stats::ClientStats;
 pub use transfer::copy::CopyTarget;
 pub use transfer::loader::LoadScope;
+pub use transfer::parallel::{CALLS_IN_FLIGHT_MAX, change_in_parallel, in_parallel};
 pub use transfer::persist::Uploads;
 pub use transfer::residency::{Cached, EvictionMark};
 pub use write::writer::{AsyncWriter, CreateOptions, Written};

@@ -12,7 +12,7 @@ use crate::error::CliError;
 use citius_api::cache::Progress as _;
 use citius_client::{
     Attributes, Client, CreateOptions, EntryKind, JobKind, JobSpec, MountInfo, NamespacePath, PUT_BYTES_MAX, TtlAction,
-    Walk, WriteType, is_link,
+    Walk, WriteType, is_link, none_if_missing,
 };
 use citius_jobs::{closed_mode, mode_of_copy, read_chunks, with_buffer};
 use std::collections::BTreeMap;
@@ -115,7 +115,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &CpArgs) -> Result
     }
     // Without these options, a copy that meets its source is refused anyway.
     let mounts = if has_local && (args.recursive || args.force) { client.mounts()? } else { Vec::new() };
-    let (mut spec, direct) = plan(client, args, sources, targets, &mounts)?;
+    let (mut spec, direct) = plan(client, args, &sources, targets, &mounts)?;
     if args.job.detach {
         direct.into_iter().try_for_each(|refused| refused.map(drop))?;
         return job::detach(client, global, spec);
@@ -158,7 +158,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &CpArgs) -> Result
 fn plan(
     client: &Client,
     args: &CpArgs,
-    sources: Vec<CopyPath>,
+    sources: &[CopyPath],
     mut targets: Targets,
     mounts: &[MountInfo],
 ) -> Result<(JobSpec, Vec<Result<Source, CliError>>), CliError> {
@@ -171,8 +171,16 @@ fn plan(
         ..JobSpec::new(JobKind::Copy, Vec::new())
     };
     let mut direct = Vec::new();
+    let remote = sources.iter().filter_map(|from| if let CopyPath::Namespace(path) = from { Some(path) } else { None });
+    let mut found = client.stat_all(remote);
     for from in sources {
-        match check_source(client, args, from, &mut targets, mounts) {
+        let is_dir = if from.is_local() {
+            from.is_dir(client)
+        } else {
+            let info = none_if_missing(found.next().expect("each path has a result").1);
+            info.map(|info| info.map(|info| info.kind == EntryKind::Directory)).map_err(CliError::from)
+        };
+        match check_source(client, args, from.clone(), is_dir, &mut targets, mounts) {
             Ok(Source { from: CopyPath::Namespace(from), to: CopyPath::Namespace(to), .. }) => {
                 spec.paths.push(from);
                 spec.targets.push(to);
@@ -189,11 +197,12 @@ fn check_source(
     client: &Client,
     args: &CpArgs,
     from: CopyPath,
+    is_dir: Result<Option<bool>, CliError>,
     targets: &mut Targets,
     mounts: &[MountInfo],
 ) -> Result<Source, CliError> {
     let to = targets.of(&from)?;
-    let is_dir = from.is_dir(client)?.ok_or_else(|| not_found(&from))?;
+    let is_dir = is_dir?.ok_or_else(|| not_found(&from))?;
     if is_dir && !args.recursive {
         return Err(CliError::usage(format!("{from} is a directory: use --recursive to copy it")));
     }

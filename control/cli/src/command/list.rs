@@ -15,7 +15,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &LsArgs) -> Result
     let mut out = BufWriter::new(io::stdout().lock());
     let paths = expand(client, global, &args.paths, Matches::for_command(args.recursive))?;
     let has_headings = !global.json && (args.recursive || paths.len() > 1);
-    super::for_each(&paths, |path| list(client, global, args, path, has_headings, &mut out))?;
+    super::for_each_found(client, &paths, |_, info| list(client, global, args, info, has_headings, &mut out))?;
     out.flush()?;
     Ok(())
 }
@@ -24,11 +24,10 @@ fn list(
     client: &Client,
     global: &GlobalArgs,
     args: &LsArgs,
-    path: &str,
+    info: FileInfo,
     has_headings: bool,
     out: &mut impl Write,
 ) -> Result<(), CliError> {
-    let info = client.stat(path)?;
     if info.kind == EntryKind::File || args.directory {
         return print_entry(global, args, &info.path, &info, out);
     }

@@ -48,7 +48,7 @@ use crate::args::{Cli, Command, GlobalArgs, MountCommand};
 use crate::connect;
 use crate::error::CliError;
 use crate::output::{eprint_line, escape_unprintable};
-use citius_client::{Client, Config};
+use citius_client::{Client, Config, FileInfo, change_in_parallel, wait};
 use std::cell::OnceCell;
 
 /// Runs any command but those that run services.
@@ -178,6 +178,24 @@ fn for_each<T>(paths: &[T], mut process: impl FnMut(&T) -> Result<(), CliError>)
         Some(result)
     });
     combine(paths.len(), results)
+}
+
+/// As [`for_each`], with the metadata of each path. The paths are looked up in parallel.
+fn for_each_found(
+    client: &Client,
+    paths: &[String],
+    mut process: impl FnMut(&str, FileInfo) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let mut found = client.stat_all(paths);
+    for_each(paths, |path| process(path, found.next().expect("each path has a result").1?))
+}
+
+/// Changes all paths in parallel, also after one has failed, and combines the results. Paths that lie inside each other
+/// keep their order. Stops when a service is unavailable.
+fn change_each(paths: &[String], change: impl AsyncFn(&String) -> Result<(), CliError>) -> Result<(), CliError> {
+    let is_outage = |result: &Result<(), CliError>| result.as_ref().is_err_and(CliError::is_unavailable);
+    let results = wait(change_in_parallel(paths, |path| [path.as_str()], is_outage, change))?;
+    combine(paths.len(), results.into_iter())
 }
 
 /// Returns all failures among the results of `total` paths; the exit code is `Partial` if some succeeded. Paths without

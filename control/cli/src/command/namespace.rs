@@ -62,7 +62,7 @@ pub(crate) fn rm(client: &Client, global: &GlobalArgs, args: &RmArgs) -> Result<
             matches => paths.extend(matches?.into_iter().rev()),
         }
     }
-    super::for_each(&paths, |path| match client.delete(path, args.recursive) {
+    super::change_each(&paths, async |path| match client.as_async().delete(path, args.recursive).await {
         Err(error) if args.force && error.status() == Status::NotFound => Ok(()),
         Err(error) if error.status() == Status::NotEmpty => Err(CliError::failure(format!(
             "{error}. To remove the directory with its contents, run `citius rm -r {}`",
@@ -74,5 +74,5 @@ pub(crate) fn rm(client: &Client, global: &GlobalArgs, args: &RmArgs) -> Result<
 
 /// Creates directories.
 pub(crate) fn mkdir(client: &Client, args: &MkdirArgs) -> Result<(), CliError> {
-    super::for_each(&args.paths, |path| Ok(client.mkdir(path, args.parents)?))
+    super::change_each(&args.paths, async |path| Ok(client.as_async().mkdir(path, args.parents).await?))
 }

@@ -12,8 +12,8 @@ use std::io::{self, Write};
 /// Prints the entries that meet all conditions.
 pub(crate) fn find(client: &Client, global: &GlobalArgs, args: &FindArgs) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
-    super::for_each(&expand(client, global, &args.paths, Matches::Outermost)?, |path| {
-        visit_all(Walk::new(client, path)?, global, |entry| match is_match(args, entry) {
+    super::for_each_found(client, &expand(client, global, &args.paths, Matches::Outermost)?, |_, info| {
+        visit_all(Walk::of(client, info), global, |entry| match is_match(args, entry) {
             true if global.json => Ok(json_line(&mut out, &Metadata::new(&entry.path, &entry.info))?),
             true => Ok(writeln!(out, "{}", escape_unprintable(&entry.path))?),
             false => Ok(()),
@@ -34,9 +34,9 @@ fn is_match(args: &FindArgs, WalkEntry { path, info }: &WalkEntry) -> bool {
 pub(crate) fn du(client: &Client, global: &GlobalArgs, args: &DuArgs) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
     let mut rows = Vec::new();
-    let result = super::for_each(&expand(client, global, &args.paths, Matches::All)?, |path| {
+    let result = super::for_each_found(client, &expand(client, global, &args.paths, Matches::All)?, |path, info| {
         let mut size = TreeSize { cached_bytes: args.cached.then_some(0), ..TreeSize::default() };
-        let visited = visit_all(Walk::new(client, path)?, global, |entry| size.add(client, entry));
+        let visited = visit_all(Walk::of(client, info), global, |entry| size.add(client, entry));
         let TreeSize { files, directories, bytes, cached_bytes } = size;
         if global.json {
             let value = json!({

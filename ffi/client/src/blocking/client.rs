@@ -2,8 +2,8 @@
 
 use super::{File, Writer, forward, wait};
 use crate::{
-    AsyncClient, AsyncListing, Cached, Config, CreateOptions, Endpoint, Error, EvictionMark, MountChange, MountOptions,
-    Written,
+    AsyncClient, AsyncListing, CALLS_IN_FLIGHT_MAX, Cached, Config, CreateOptions, Endpoint, Error, EvictionMark,
+    MountChange, MountOptions, Written,
 };
 use citius_rpc::{STOP_CHECK_INTERVAL, race};
 use citius_wire::{
@@ -175,6 +175,21 @@ impl Client {
     pub fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Outcome, Error>> {
         let count = operations.len();
         wait(self.0.batch(operations)).unwrap_or_else(|interrupted| vec![Err(interrupted); count])
+    }
+
+    /// As [`Client::stat`] for each path, in order. It looks up the next [`CALLS_IN_FLIGHT_MAX`] paths together.
+    pub fn stat_all<T: AsRef<str>>(
+        &self,
+        paths: impl IntoIterator<Item = T>,
+    ) -> impl Iterator<Item = (T, Result<FileInfo, Error>)> {
+        let mut paths = paths.into_iter();
+        let next_part = move || {
+            let part: Vec<T> = paths.by_ref().take(CALLS_IN_FLIGHT_MAX).collect();
+            let stats = future::join_all(part.iter().map(|path| self.0.stat(path.as_ref())));
+            let found = wait(stats).unwrap_or_else(|interrupted| vec![Err(interrupted); part.len()]);
+            (!part.is_empty()).then(|| part.into_iter().zip(found))
+        };
+        core::iter::from_fn(next_part).flatten()
     }
 
     /// As [`AsyncClient::read_files`], blocking. It has the same errors.

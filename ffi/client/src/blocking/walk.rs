@@ -69,7 +69,12 @@ pub struct Walk<'a> {
 impl<'a> Walk<'a> {
     /// Starts at `path`, which is also the first entry.
     pub fn new(client: &'a Client, path: &str) -> Result<Self, Error> {
-        Ok(Self::starting_at(client, Ok(client.stat(path)?), true))
+        Ok(Self::of(client, client.stat(path)?))
+    }
+
+    /// As [`Walk::new`], for a path that the caller has looked up.
+    pub fn of(client: &'a Client, first: FileInfo) -> Self {
+        Self::starting_at(client, Ok(first), true)
     }
 
     fn starting_at(client: &'a Client, first: Result<FileInfo, Error>, can_enter_mounts: bool) -> Self {
@@ -136,6 +141,6 @@ fn list_files<'a>(
     paths: &'a [String],
     can_enter_mounts: bool,
 ) -> impl Iterator<Item = Result<WalkEntry, WalkError>> + 'a {
-    let walks = paths.iter().flat_map(move |path| Walk::starting_at(client, client.stat(path), can_enter_mounts));
+    let walks = client.stat_all(paths).flat_map(move |(_, found)| Walk::starting_at(client, found, can_enter_mounts));
     walks.filter(|entry| !matches!(entry, Ok(entry) if entry.info.kind == EntryKind::Directory))
 }
