@@ -67,6 +67,7 @@ pub struct View {
     pub cache: MetadataCache,
     host: Box<dyn Host>,
     planner: planner::Planner,
+    running_listings: neighbours::RunningListings,
     /// Runs the tasks that outlast their request, and that reach the view through `weak`.
     runtime: Handle,
     weak: Weak<Self>,
@@ -79,6 +80,7 @@ impl View {
             cache: MetadataCache::new(bytes_max),
             host: Box::new(host),
             planner: planner::Planner::new(bytes_max),
+            running_listings: neighbours::RunningListings::default(),
             runtime,
             weak: Weak::clone(weak),
         })

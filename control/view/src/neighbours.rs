@@ -4,9 +4,12 @@
 //! directory that was just made or listed needs no request. Any other is listed once, and again before that listing
 //! expires, while the directory keeps getting new entries.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use citius_wire::{Failure, LIST_PAGE_ENTRIES_MAX, NamespacePath, Status, split};
+use citius_wire::{Failure, LIST_PAGE_ENTRIES_MAX, MountId, NamespacePath, Status, split};
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 
 use crate::cache::Trust;
 use crate::{Found, Habits, Reliance, Since, Source, StoreListing, SyncInterval, Tolerance, View};
@@ -14,6 +17,32 @@ use crate::{Found, Habits, Reliance, Since, Source, StoreListing, SyncInterval, 
 /// The minimum time between two such listings of one directory. Without it, each name in a large directory might list
 /// another page.
 const LISTING_INTERVAL_MS: u64 = 500;
+
+/// A mount, and a path in its store.
+type Directory = (MountId, String);
+
+/// The directories that are being listed for a name. The lister holds the write lock, for which the names beside it wait.
+#[derive(Default)]
+pub(crate) struct RunningListings(Mutex<HashMap<Directory, Weak<RwLock<()>>>>);
+
+enum Turn {
+    List(OwnedRwLockWriteGuard<()>),
+    Wait(Arc<RwLock<()>>),
+}
+
+impl RunningListings {
+    /// Returns `None` if no listing may begin, and none is running.
+    fn enter(&self, directory: Directory, may_list: impl FnOnce() -> bool) -> Option<Turn> {
+        let mut running = self.0.lock();
+        if !may_list() {
+            return running.get(&directory)?.upgrade().map(Turn::Wait);
+        }
+        running.retain(|_, lock| lock.strong_count() > 0);
+        let lock = Arc::new(RwLock::new(()));
+        running.insert(directory, Arc::downgrade(&lock));
+        Some(Turn::List(lock.try_write_owned().expect("others reach the lock only through the table")))
+    }
+}
 
 impl View {
     /// Looks up in the cache a path that the caller wants to create, in a directory that exists. Lists that directory
@@ -124,10 +153,11 @@ impl View {
 
     /// Looks a path up in a new page of its directory. A failure returns `None`, and the caller falls back to a stat.
     async fn list_and_look_up(&self, source: &Arc<Source>, path: &NamespacePath, since: Since) -> Option<Found> {
-        if !self.may_list(source, path) {
-            return None;
+        let directory = (source.id, split(source.relative(path)).0.to_owned());
+        match self.running_listings.enter(directory, || self.may_list(source, path))? {
+            Turn::List(_held) => Box::pin(self.list_around(source, path, Trust::Assumes)).await.ok()?,
+            Turn::Wait(lock) => drop(lock.read().await),
         }
-        Box::pin(self.list_around(source, path, Trust::Assumes)).await.ok()?;
         self.cached_or_missing(source, path, since)
     }
 

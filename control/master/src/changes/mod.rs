@@ -2,6 +2,7 @@
 //!
 //! - `prepare` validates a mkdir, link, delete or rename, `intents` logs it ahead of execution, and `store_change`
 //!   carries it out in the under-store.
+//! - `new_parents` lets concurrent creates share the making of their directory.
 //! - `exchanges` swaps two paths by three renames, and `uploads` waits for the files that a rename stores first.
 //! - `replaced_versions` checks the stored versions that unpersisted files will overwrite.
 //! - `default_root` refuses new names that have missed their mount, and `path_lengths` changes that need too long a path.
@@ -19,6 +20,7 @@ pub(crate) mod default_root;
 mod exchanges;
 pub(crate) mod implied;
 pub(crate) mod intents;
+mod new_parents;
 pub(crate) mod objects;
 pub(crate) mod on_files;
 pub(crate) mod path_lengths;
@@ -35,6 +37,7 @@ use crate::access::Access;
 use crate::leader::Leader;
 use crate::namespace::recent_mkdirs::RecentMkdirs;
 use crate::namespace::{Reader, Resolver};
+use new_parents::NewParents;
 use uploads::AwaitedUploads;
 
 /// Makes, deletes and renames files and directories.
@@ -44,6 +47,7 @@ pub(crate) struct Intents {
     reader: Arc<Reader>,
     access: Arc<Access>,
     recent_mkdirs: RecentMkdirs,
+    new_parents: NewParents,
     pub(crate) awaited_uploads: AwaitedUploads,
 }
 
@@ -60,6 +64,7 @@ impl Intents {
             reader: Arc::clone(reader),
             access: Arc::clone(access),
             recent_mkdirs: RecentMkdirs::default(),
+            new_parents: NewParents::default(),
             awaited_uploads: AwaitedUploads::default(),
         })
     }

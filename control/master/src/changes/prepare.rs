@@ -353,9 +353,26 @@ impl Intents {
         {
             return Box::pin(self.find_new_prefixes(resolved, parent, reliance, batch_cache)).await;
         }
-        let store_path = resolved.mounted.store_path(&parent)?;
-        let _recalled = Box::pin(self.leader.recall_for_path(&parent)).await;
-        let has_parent = parents.is_some_and(|reliance| self.resolver.has_cached_parent(&parent, reliance))
+        // Another create may have made the directory since this one looked for it.
+        let made = if parents.is_some_and(|reliance| self.resolver.has_cached_parent(path, reliance)) {
+            Vec::new()
+        } else {
+            Box::pin(self.new_parents.share(&parent, self.make_parent(resolved, &parent, parents))).await?
+        };
+        batch_cache.invalidate(&parent);
+        Ok(made)
+    }
+
+    /// Makes a directory and its missing ancestors in the store, and returns those that it has made.
+    async fn make_parent(
+        &self,
+        resolved: &ResolvedPath,
+        parent: &NamespacePath,
+        reliance: Option<Reliance>,
+    ) -> Result<Vec<NamespacePath>, Failure> {
+        let store_path = resolved.mounted.store_path(parent)?;
+        let _recalled = Box::pin(self.leader.recall_for_path(parent)).await;
+        let has_parent = reliance.is_some_and(|reliance| self.resolver.has_cached_parent(parent, reliance))
             || parent.parent().is_some_and(|above| self.resolver.is_staged_directory(&resolved.mounted, &above));
         let stamp = self.resolver.view.begin_new_directory(&resolved.mounted, store_path.as_str());
         let existing = store_path.parent().filter(|_| has_parent);
@@ -367,12 +384,11 @@ impl Intents {
             true => self.resolver.view.record_new_directory(resolved.mounted.id, store_path.as_str(), stamp.as_ref()),
             false => self.resolver.view.changed(resolved.mounted.id, store_path.as_str(), None),
         }
-        let made = created.map_err(|error| failure::of_store("making", &error, &parent))?;
+        let made = created.map_err(|error| failure::of_store("making", &error, parent))?;
         // The next directory up is cached too, because it has just been seen or created.
         if let Some(above) = store_path.parent().filter(|above| is_known && !has_parent && !above.is_root()) {
             self.resolver.view.record_directory(resolved.mounted.id, above.as_str());
         }
-        batch_cache.invalidate(&parent);
         made.iter().for_each(|directory| self.resolver.note_changed_entry(resolved.mounted.id, directory.as_str()));
         made.iter().map(|directory| resolved.mounted.namespace_path(directory.as_str())).collect()
     }
