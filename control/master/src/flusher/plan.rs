@@ -195,6 +195,10 @@ impl Plan {
             && self.pauses.get(&state.tree().path_of(file)).is_some_and(is_later)
     }
 
+    fn has_hastened_staged(&self, state: &State, mount: MountId) -> bool {
+        self.hastened.iter().any(|key| state.backlog().has_staged(mount, *key))
+    }
+
     fn failure_count(&self, file: FileKey) -> u32 {
         self.failures.get(&file).map_or(0, |failures| failures.count)
     }
@@ -225,11 +229,12 @@ impl Plan {
             *retrying.entry(file.mount).or_default() +=
                 if self.failures.contains_key(&file.key) { slots(file) } else { 0 };
         }
+        let holds_back = |mount| {
+            let (files, bytes) = backlog.size_of(mount);
+            !is_draining && bytes < backlog_bytes_max / 2 && files < BACKLOG_FILES_MAX / 2
+        };
         let is_held_back = |file: &WrittenFile| {
-            let (files, bytes) = backlog.size_of(file.mount);
-            !is_draining
-                && bytes < backlog_bytes_max / 2
-                && files < BACKLOG_FILES_MAX / 2
+            holds_back(file.mount)
                 && backlog.get(file.key).is_some_and(|entry| now_ms < entry.since_ms + first_pause_ms(state, *file))
                 && !self.hastened.contains(&file.key)
         };
@@ -253,7 +258,10 @@ impl Plan {
         for mount in state.mounts().iter().map(|mount| mount.id) {
             let due = due.iter().filter_map(|(_, key)| state.files().by_key(*key)).filter(|file| file.mount == mount);
             let mut retried = due.filter(is_ready);
-            let new = backlog.of_mount(mount).filter(|key| !self.failures.contains_key(key));
+            let passes_staged = holds_back(mount) && !self.has_hastened_staged(state, mount);
+            let held_since_ms =
+                if passes_staged { (now_ms + 1).saturating_sub(UNCOMMITTED_PAUSE_MS) } else { u64::MAX };
+            let new = backlog.without_staged_since(mount, held_since_ms).filter(|key| !self.failures.contains_key(key));
             let new = new.filter_map(|key| state.files().by_key(key)).filter(is_ready);
             let first =
                 if retrying.get(&mount).is_none_or(|count| *count < RETRY_SLOTS) { retried.next() } else { None };
@@ -285,7 +293,7 @@ pub(super) fn first_pause_ms(state: &State, file: WrittenFile) -> u64 {
     let store_path = state.mounts().get(file.mount).and_then(|mount| path.relative_to(&mount.path)).unwrap_or_default();
     if state.tree().is_upload_file(file) {
         PART_PAUSE_MS
-    } else if state.tree().is_uncommitted(file) {
+    } else if state.tree().is_staged(file) {
         UNCOMMITTED_PAUSE_MS
     } else if !state.entries().is_bucket(file.mount) {
         0

@@ -9,7 +9,7 @@ use super::Flusher;
 use super::plan::{Failures, first_pause_ms};
 use super::uploads::is_obstructed;
 use crate::callers::Viewer;
-use crate::state::{State, Wanted, WrittenFile};
+use crate::state::{BacklogEntry, State, Wanted, WrittenFile};
 
 /// Selects which of the files that wait to be persisted a request covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,6 +23,18 @@ impl BacklogScope {
     pub(super) fn has(self, state: &State, file: WrittenFile) -> bool {
         self == Self::All || !(state.tree().is_uncommitted(file) || state.tree().is_upload_file(file))
     }
+}
+
+/// The files of the backlog at and below a path. Files elsewhere cost nothing.
+fn queued_below<'a>(state: &'a State, path: &NamespacePath) -> impl Iterator<Item = (WrittenFile, &'a BacklogEntry)> {
+    let backlog = state.backlog();
+    // The tree also has the `must-cache` files, so the backlog itself is the shorter way to all its files.
+    let files: Vec<_> = if path.is_root() || backlog.files() == 0 {
+        backlog.keys_after(None).filter_map(|key| state.files().by_key(key)).collect()
+    } else {
+        state.tree().files_below(path).collect()
+    };
+    files.into_iter().filter_map(|file| Some((file, backlog.get(file.key)?)))
 }
 
 impl Flusher {
@@ -65,9 +77,8 @@ impl Flusher {
         let plan = self.plan.lock();
         self.leader.state(|state| {
             let mut failing = Vec::new();
-            for (key, entry) in state.backlog().iter().filter(|(_, entry)| entry.since_ms <= until_ms) {
-                let file = state.files().by_key(key).expect("the backlog holds files");
-                if (path.is_root() || state.tree().path_of(file).is_under(path)) && scope.has(state, file) {
+            for (file, entry) in queued_below(state, path) {
+                if entry.since_ms <= until_ms && scope.has(state, file) {
                     info.files += 1;
                     info.bytes = info.bytes.saturating_add(file.length);
                     let age_ms = now_ms.saturating_sub(entry.since_ms);

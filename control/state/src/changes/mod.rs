@@ -380,6 +380,7 @@ impl State {
             && let Some(inode) = self.namespace.find(from)
         {
             self.namespace.relocate(inode, to);
+            self.update_staged(self.tree().files_below(to).collect());
         }
         if result.is_ok() {
             self.announce(intent, &paths, now_ms);

@@ -309,9 +309,9 @@ impl State {
             (!is_pending(file) && self.tree().is_marker(file)).then(|| self.tree().path_of(file).parent()).flatten();
         let marked = directory.iter().flat_map(|directory| self.tree().files_below(directory));
         for other in marked.filter(|other| other.mount == file.mount).collect::<Vec<_>>() {
-            self.backlog.add(other, since_ms);
+            self.enqueue(other, since_ms);
         }
-        self.backlog.add(file, since_ms);
+        self.enqueue(file, since_ms);
     }
 
     /// Records that a file's blocks were copied to the workers that ring version `epoch` assigns. The blocks are now in

@@ -145,7 +145,7 @@ impl State {
         let slot = self.files.complete(slot, WrittenFile { inode, modified_ms, ..self.files.get(slot) });
         self.namespace.relink(inode, |links| links.file = Some(slot));
         if let Some(since_ms) = queued_ms {
-            self.backlog.add(self.files.get(slot), since_ms);
+            self.enqueue(self.files.get(slot), since_ms);
         }
     }
 }

@@ -53,6 +53,8 @@ pub struct PersistAttempt {
 pub struct Backlog {
     entries: BTreeMap<FileKey, BacklogEntry>,
     by_age: BTreeSet<(MountId, u64, FileKey)>,
+    /// The part of `by_age` that is not [staged](crate::Tree::is_staged).
+    unstaged: BTreeSet<(MountId, u64, FileKey)>,
     /// Files by the id of their attempt.
     attempts: BTreeMap<FileKey, FileKey>,
     /// Files and bytes of each mount that has any.
@@ -130,6 +132,20 @@ impl Backlog {
         self.by_age.range(all).map(|(.., file)| *file)
     }
 
+    /// As [`Self::of_mount`], without the [staged](crate::Tree::is_staged) files that were added at `since_ms` or later. These
+    /// cost nothing.
+    pub fn without_staged_since(&self, mount: MountId, since_ms: u64) -> impl Iterator<Item = FileKey> {
+        let split = (mount, since_ms, FileKey([0; 16]));
+        let earlier = self.by_age.range((mount, 0, FileKey([0; 16]))..split);
+        earlier.chain(self.unstaged.range(split..=(mount, u64::MAX, FileKey([0xff; 16])))).map(|(.., file)| *file)
+    }
+
+    /// Whether this is a [staged](crate::Tree::is_staged) file of the mount.
+    pub fn has_staged(&self, mount: MountId, file: FileKey) -> bool {
+        let place = self.get(file).map(|entry| (mount, entry.since_ms, file));
+        place.is_some_and(|place| !self.unstaged.contains(&place) && self.by_age.contains(&place))
+    }
+
     /// An attempt in progress, with the key of its file.
     pub fn attempt(&self, id: FileKey) -> Option<(FileKey, &PersistAttempt)> {
         let file = *self.attempts.get(&id)?;
@@ -141,11 +157,7 @@ impl Backlog {
         self.attempts.keys().map(|id| self.attempt(*id).expect("the index holds only attempts in progress"))
     }
 
-    /// Adds a file, unless it is there already.
-    pub(crate) fn add(&mut self, file: WrittenFile, since_ms: u64) {
-        self.insert(file, BacklogEntry { since_ms, is_lost: false, attempt: None });
-    }
-
+    /// Call [`State::update_staged`] next.
     pub(crate) fn insert(&mut self, file: WrittenFile, entry: BacklogEntry) {
         if self.entries.contains_key(&file.key) {
             return;
@@ -163,6 +175,7 @@ impl Backlog {
         assert!(entry.attempt.is_none(), "an attempt ends before its file");
         self.count(file, Usage::remove);
         self.by_age.remove(&(file.mount, entry.since_ms, file.key));
+        self.unstaged.remove(&(file.mount, entry.since_ms, file.key));
         let (files, bytes) = self.sizes.remove(&file.mount).expect("the file was counted");
         self.sizes.extend((files > 1).then_some((file.mount, (files - 1, bytes - u128::from(file.length)))));
     }
@@ -171,7 +184,9 @@ impl Backlog {
     pub(crate) fn requeue(&mut self, file: WrittenFile, since_ms: u64) {
         let Some(entry) = self.entries.get_mut(&file.key) else { return };
         self.by_age.remove(&(file.mount, entry.since_ms, file.key));
+        let is_unstaged = self.unstaged.remove(&(file.mount, entry.since_ms, file.key));
         entry.since_ms = entry.since_ms.max(since_ms);
+        self.unstaged.extend(is_unstaged.then_some((file.mount, entry.since_ms, file.key)));
         self.by_age.insert((file.mount, entry.since_ms, file.key));
     }
 
@@ -201,6 +216,26 @@ impl InFlight<'_> {
 }
 
 impl State {
+    /// Adds a file to the backlog, unless it is there already.
+    pub(crate) fn enqueue(&mut self, file: WrittenFile, since_ms: u64) {
+        self.backlog.insert(file, BacklogEntry { since_ms, is_lost: false, attempt: None });
+        self.update_staged(vec![file]);
+    }
+
+    /// Call this when files get their paths, which may lie in a staging directory or outside.
+    pub(crate) fn update_staged(&mut self, files: Vec<WrittenFile>) {
+        for file in files {
+            if let Some(entry) = self.backlog.get(file.key) {
+                let place = (file.mount, entry.since_ms, file.key);
+                if self.tree().is_staged(file) {
+                    self.backlog.unstaged.remove(&place);
+                } else {
+                    self.backlog.unstaged.insert(place);
+                }
+            }
+        }
+    }
+
     /// Whether an attempt to persist a file may begin. Allocates.
     pub fn can_persist(&self, file: WrittenFile) -> bool {
         self.backlog.get(file.key).is_some_and(|entry| entry.attempt.is_none())
@@ -317,6 +352,7 @@ impl State {
         for (key, entry) in backlog.iter() {
             let file = self.files.by_key(key).expect("the backlog holds files");
             assert!(file.is_complete() && backlog.by_age.contains(&(file.mount, entry.since_ms, key)));
+            assert_eq!(backlog.unstaged.contains(&(file.mount, entry.since_ms, key)), !self.tree().is_staged(file));
             let (files, bytes) = sizes.entry(file.mount).or_insert((0, 0));
             (*files, *bytes) = (*files + 1, *bytes + u128::from(file.length));
             let Some(attempt) = &entry.attempt else { continue };
@@ -327,6 +363,7 @@ impl State {
             assert!(attempt.publisher.map_or(attempt.has_intent, |publisher| self.workers.is_live(publisher)));
         }
         assert_eq!(sizes, backlog.sizes);
+        assert!(backlog.unstaged.is_subset(&backlog.by_age));
         assert_eq!((attempts, backlog.files()), (backlog.attempts.len(), backlog.by_age.len()));
         for file in self.files.iter().filter(|file| file.write_type == WriteType::AsyncThrough) {
             assert_eq!(file.is_complete(), backlog.get(file.key).is_some(), "an acknowledged file will be persisted");

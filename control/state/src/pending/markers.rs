@@ -42,6 +42,11 @@ impl Tree<'_> {
         is_in_staging_directory(self.path_of(file).as_str())
     }
 
+    /// Whether the upload of a file waits for the commit of its job. Allocates.
+    pub fn is_staged(self, file: WrittenFile) -> bool {
+        !self.is_upload_file(file) && self.is_uncommitted(file)
+    }
+
     /// Whether a file is named `_SUCCESS`, the marker for a job's complete output.
     pub fn is_marker(self, file: WrittenFile) -> bool {
         self.namespace.name(file.inode) == SUCCESS_MARKER

@@ -113,7 +113,7 @@ impl State {
     pub(crate) fn begin_uploads(&mut self, id: IntentId, from: &NamespacePath, now_ms: u64) {
         if self.intents.by_id[&id].upload == Upload::ToSource {
             for path in self.tree().files_replacing_versions(from).iter().chain([from]) {
-                self.tree().file_at(path).into_iter().for_each(|file| self.backlog.add(file, now_ms));
+                self.tree().file_at(path).into_iter().for_each(|file| self.enqueue(file, now_ms));
             }
         }
     }

@@ -311,7 +311,9 @@ impl NamelessState {
     /// # Errors
     /// `InvalidData` if they do not form a tree.
     pub fn with_names(self, names: NameLoader) -> io::Result<State> {
-        Ok(State { namespace: names.finish()?, ..self.0 })
+        let mut state = State { namespace: names.finish()?, ..self.0 };
+        state.update_staged(state.backlog.keys_after(None).filter_map(|key| state.files.by_key(key)).collect());
+        Ok(state)
     }
 }
 

@@ -47,6 +47,29 @@ fn changes() -> impl Iterator<Item = (Fixture, Change)> {
 }
 
 #[test]
+fn staged_files_are_passed_over_until_they_are_old_or_renamed() {
+    let mut fixture = Fixture::new();
+    for (file, path) in [(FILE, "/data/_temporary/task/f"), (OTHER, "/data/g")] {
+        fixture.done(Change::Create(create(file, path, WriteType::AsyncThrough)));
+        fixture.done(Change::Complete { file, length: 5, attributes: None, after: None });
+    }
+    let count =
+        |fixture: &Fixture, since_ms| fixture.state.backlog().without_staged_since(mount_of(PATH), since_ms).count();
+    assert_eq!([0, u64::MAX].map(|since_ms| count(&fixture, since_ms)), [1, 2]);
+    for (from, to, expected) in [
+        ("/data/_temporary/task", "/data/out", 2),
+        ("/data/g", "/data/_temporary/g", 1),
+        ("/data/out", "/data/.spark-staging-1", 0),
+    ] {
+        let (intent, _) = fixture.begun(rename(from, to, false));
+        fixture.finish(intent, Ok(()));
+        assert_eq!(count(&fixture, 0), expected, "{from}");
+        fixture.restart();
+        assert_eq!(count(&fixture, 0), expected, "{from}");
+    }
+}
+
+#[test]
 fn change_before_the_intent_cancels_the_attempt() {
     for (mut fixture, change) in changes() {
         assert!(fixture.done(change.clone()).contains(&Effect::OrphanedUpload(ATTEMPT)), "{change:?}");
