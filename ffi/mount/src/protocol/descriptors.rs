@@ -7,6 +7,7 @@
 use crate::tree::{Close, CloseQuestion, NodeId};
 use core::time::Duration;
 use rustix::fs::{OFlags, readlinkat_raw};
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -42,14 +43,28 @@ pub(super) async fn classify_close(node: NodeId, question: CloseQuestion, closer
     inspect(classify).await.unwrap_or(Close::Unknown)
 }
 
-/// Whether a file is the standard output or the standard error of any of these threads. Returns false if `/proc` cannot
-/// tell.
-pub(super) async fn is_output(node: NodeId, threads: Vec<u32>, mount: Option<String>) -> bool {
-    let has_output = move |process: Process| {
-        let entries = OUTPUTS.map(|output| process.0.join(output));
-        process.has_writer(&entries, node, mount.as_deref()?).then_some(())
+/// Returns those of the files that are the standard output or the standard error of one of their threads, as far as
+/// `/proc` can tell. It looks at each thread once, however many files that has written.
+pub(super) async fn outputs_among(files: Vec<(NodeId, Vec<u32>)>, mount: Option<String>) -> Vec<(NodeId, Vec<u32>)> {
+    if files.is_empty() {
+        return files;
+    }
+    let select = move || {
+        let (mount, mut outputs) = (mount?, HashMap::new());
+        let is_output = |(node, threads): &(NodeId, Vec<u32>)| {
+            threads.iter().any(|&thread| {
+                let (process, descriptors) = outputs.entry(thread).or_insert_with(|| {
+                    let process = Process::of(thread);
+                    let descriptors =
+                        Descriptor::read_all(&OUTPUTS.map(|output| process.0.join(output))).collect::<Vec<_>>();
+                    (process, descriptors)
+                });
+                descriptors.iter().any(|descriptor| process.is_writer(descriptor, *node, &mount))
+            })
+        };
+        Some(files.into_iter().filter(is_output).collect())
     };
-    inspect(move || threads.into_iter().map(Process::of).find_map(has_output)).await.is_some()
+    inspect(select).await.unwrap_or_default()
 }
 
 async fn inspect<T: Send + 'static>(look: impl FnOnce() -> Option<T> + Send + 'static) -> Option<T> {
@@ -94,22 +109,26 @@ impl Process {
 
     /// Whether the process has the file open for writing. Returns false if `/proc` cannot tell.
     fn writes_to(&self, node: NodeId, mount: &str) -> bool {
-        self.entries(DESCRIPTORS_MAX).is_some_and(|entries| self.has_writer(&entries, node, mount))
+        let entries = self.entries(DESCRIPTORS_MAX).unwrap_or_default();
+        Descriptor::read_all(&entries).any(|descriptor| self.is_writer(&descriptor, node, mount))
     }
 
-    /// Whether one of the `fdinfo` files in `entries` describes a writable descriptor of the node. The descriptor must
-    /// also be on this `mount`, because a second Citius mount would give the same path the same inode number.
-    fn has_writer(&self, entries: &[PathBuf], node: NodeId, mount: &str) -> bool {
-        let is_on_mount = |descriptor: &Descriptor| {
+    /// Whether a descriptor of this process can write to the node. It must also be on this `mount`, because a second
+    /// Citius mount would give the same path the same inode number.
+    fn is_writer(&self, descriptor: &Descriptor, node: NodeId, mount: &str) -> bool {
+        descriptor.writes_to(node) && {
             let mounts = std::fs::read(self.0.join("mountinfo")).unwrap_or_default();
             number_of_mount(&String::from_utf8_lossy(&mounts), descriptor.mount_id) == Some(mount)
-        };
-        let mut descriptors = entries.iter().filter_map(|entry| Descriptor::parse(&read_head(entry)?));
-        descriptors.any(|found| found.writes_to(node) && is_on_mount(&found))
+        }
     }
 }
 
 impl Descriptor {
+    /// Reads these `fdinfo` files, and skips the unreadable ones.
+    fn read_all(entries: &[PathBuf]) -> impl Iterator<Item = Self> {
+        entries.iter().filter_map(|entry| Self::parse(&read_head(entry)?))
+    }
+
     /// Parses an `fdinfo` entry. Returns `None` before Linux 5.14, where the entry has no inode number.
     fn parse(info: &str) -> Option<Self> {
         let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);

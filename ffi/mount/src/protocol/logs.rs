@@ -1,7 +1,7 @@
 //! Periodically publishes log files that programs keep open, so that other clients see the new lines. `tree/logs`
 //! decides which files and when.
 
-use super::descriptors::is_output;
+use super::descriptors::outputs_among;
 use super::server::Server;
 use crate::tree::{LOG_CHECK_INTERVAL, LogKind, NodeId};
 use std::sync::Arc;
@@ -12,18 +12,21 @@ impl Server {
     pub(super) async fn publish_logs(self: &Arc<Self>) {
         loop {
             tokio::time::sleep(LOG_CHECK_INTERVAL).await;
+            let publish = |node, kind| drop(tokio::spawn(Arc::clone(self).publish_log(node, kind)));
+            let mut candidates = Vec::new();
             for (node, kind) in self.vfs.due_logs() {
-                tokio::spawn(Arc::clone(self).publish_log(node, kind));
+                match kind {
+                    LogKind::Appended => publish(node, kind),
+                    LogKind::Output(threads) => candidates.push((node, threads)),
+                }
+            }
+            for (node, threads) in outputs_among(candidates, self.number.clone()).await {
+                publish(node, LogKind::Output(threads));
             }
         }
     }
 
     async fn publish_log(self: Arc<Self>, node: NodeId, kind: LogKind) {
-        if let LogKind::Output(threads) = &kind
-            && !is_output(node, threads.clone(), self.number.clone()).await
-        {
-            return;
-        }
         let Some(_work) = self.begin_own_work() else { return };
         if let Err(error) = self.vfs.publish_log(node, &kind).await {
             let inode = node.inode_number();
