@@ -15,6 +15,7 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use rustix::event::{EventfdFlags, eventfd};
 use std::collections::HashMap;
+use std::ops::Range;
 use std::os::fd::{AsRawFd as _, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -157,10 +158,14 @@ async fn read_slice(client: &AsyncClient, path: &str, start: Option<i64>, end: O
         return client.read_file(path).await;
     }
     let file = client.open(path).await?;
-    let length = file.len();
+    let range = slice_of(file.len(), start, end);
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    file.read_exact_at(&mut bytes, range.start).await.map(|()| bytes)
+}
+
+/// The offsets that the Python slice `[start:end]` selects in `length` bytes.
+pub(crate) fn slice_of(length: u64, start: Option<i64>, end: Option<i64>) -> Range<u64> {
     let offset = |at: i64| u64::try_from(at).unwrap_or_else(|_| length.saturating_add_signed(at)).min(length);
     let start = start.map_or(0, offset);
-    let end = end.map_or(length, offset);
-    let mut bytes = vec![0; end.saturating_sub(start) as usize];
-    file.read_exact_at(&mut bytes, start).await.map(|()| bytes)
+    start..end.map_or(length, offset).max(start)
 }

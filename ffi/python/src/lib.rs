@@ -6,6 +6,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `client` | `Client`: the namespace, and opening files |
+//! | `bulk` | `Bulk`: calls for many files, in flight together |
 //! | `calls` | `Calls`: calls in flight for an event loop |
 //! | `reader`, `writer` | a file open for reading; a file being written |
 //! | `memory` | `MappedFile`: a whole file as a read-only buffer |
@@ -22,6 +23,7 @@
 //! Only `buffer` and `memory` contain unsafe code.
 
 mod buffer;
+mod bulk;
 mod call;
 mod calls;
 mod client;
@@ -41,6 +43,7 @@ mod writer;
 mod _citius {
     #[pymodule_export]
     use super::{
+        bulk::Bulk,
         calls::Calls,
         client::Client,
         ending::{OnDrop, fail_exit, run_exit_checks},

@@ -54,6 +54,9 @@ def call(fs, folder, method, arguments, **options):
         ("s/a s/d/b", "mv", ["s", "t"], {"recursive": True, "maxdepth": 1}, "s/d/b t/a<s/a"),
         ("s/a s/d/b", "mv", ["s/**", "t"], {"recursive": True}, "t/a<s/a t/d/b<s/d/b"),
         ("d/a e/a", "mv", [["d", "e"], "t"], {"recursive": True}, "t/d/a<d/a t/e/a<e/a"),
+        ("a b", "copy", [["b", "a"], ["c", "b"]], {}, "a b<a c<b"),
+        ("d/a d/e/b x", "rm", [["d", "d/e/b", "d/a", "d/e"]], {}, "x"),
+        ("a d/b", "mv", [["d", "a"], ["e", "e/a"]], {}, "e/a<a e/b<d/b"),
         ("x1 x[1]", "copy", ["x[1]", "y"], {}, "x1 x[1] y<x[1]"),
         ("x1 x3", "copy", ["x[12]", "t/"], {}, "t/x1<x1 x1 x3"),
         ("r1/a r[1]/a t/b", "copy", ["r[1]", "t"], {"recursive": True}, "r1/a r[1]/a t/b t/r[1]/a<r[1]/a"),
@@ -206,6 +209,62 @@ def test_get_replaces_a_file_only_when_it_is_complete(fs, folder, tmp_path):
     assert (old.read_text(), sorted(tmp_path.iterdir())) == ("old", [link, old])
     fs.get(f"{folder}/x", link)
     assert (old.read_text(), old.stat().st_mode & 0o777, link.is_symlink()) == ("x", 0o600, True)
+
+
+def test_put_and_get_report_each_file_and_its_bytes(fs, folder, tmp_path):
+    class Progress(fsspec.Callback):
+        def branched(self, source, target, **options):
+            return children.setdefault(os.path.basename(source), fsspec.Callback())
+
+    sizes = {"empty": 0, "small": 5, "chunk": 4 << 20, "large": (9 << 20) + 1}
+    (tmp_path / "up").mkdir()
+    for name, size in sizes.items():
+        (tmp_path / "up" / name).write_bytes(os.urandom(size))
+    for method, source, target in (
+        (fs.put, f"{tmp_path}/up", f"{folder}/d"),
+        (fs.get, f"{folder}/d", f"{tmp_path}/down"),
+    ):
+        children, progress = {}, Progress()
+        method(source, target, recursive=True, callback=progress)
+        assert (progress.size, progress.value) == (5, 5)
+        assert {name: (child.size, child.value) for name, child in children.items()} == {
+            name: (size, size) for name, size in sizes.items()
+        }
+    assert all((tmp_path / "up" / name).read_bytes() == (tmp_path / "down" / name).read_bytes() for name in sizes)
+
+
+def test_an_interrupted_put_or_get_leaves_no_part_of_a_file(fs, folder, tmp_path):
+    class Interrupt(fsspec.Callback):
+        def branched(self, source, target, **options):
+            return self
+
+        def relative_update(self, inc=1):
+            if inc > 1:
+                raise KeyboardInterrupt
+
+    create(fs, folder, "one two")
+    names = ["one", "two"]
+    local, remote = [f"{tmp_path}/{name}" for name in names], [f"{folder}/{name}" for name in names]
+    for path in local:
+        pathlib.Path(path).write_text("local")
+    for method, sources, targets in (fs.put, local, remote), (fs.get, remote, local):
+        with pytest.raises(KeyboardInterrupt):
+            method(sources, targets, callback=Interrupt())
+    assert files(fs, folder) == "one two"
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == dict.fromkeys(names, "local")
+
+
+def test_reads_of_many_files_return_omit_or_raise_their_errors(fs, folder):
+    create(fs, folder, "abc xyz")
+    paths = [f"{folder}/{name}" for name in ["abc", "gone", "xyz", "abc"]]
+    first, missing, *rest = fs.cat_ranges(paths, [1, 0, -1, 2], [None, 1, 9, 1])
+    assert (first, type(missing), rest) == (b"bc", FileNotFoundError, [b"z", b""])
+    assert fs.cat(paths, on_error="omit") == {paths[0]: b"abc", paths[2]: b"xyz"}
+    assert isinstance(fs.cat(paths, on_error="return")[paths[1]], FileNotFoundError)
+    assert fs.sizes(paths[2:]) == [3, 3]
+    for call in fs.cat, fs.sizes, lambda paths: fs.cat_ranges(paths, 0, 1, on_error="raise"):
+        with pytest.raises(FileNotFoundError):
+            call(paths)
 
 
 def test_touch_and_exclusive_put_keep_an_existing_file(fs, folder):

@@ -1,13 +1,14 @@
 """The native part of the package. Programs import `citius` instead."""
 
 import builtins
-from collections.abc import Callable, Sequence
-from typing import final
+from collections.abc import Callable, Generator, Sequence
+from typing import Any, final
 
 from _typeshed import StrPath
 from typing_extensions import Buffer, disjoint_base
 
 __all__ = [
+    "Bulk",
     "Calls",
     "Client",
     "FileInfo",
@@ -269,6 +270,28 @@ def fail_exit(message: str) -> None:
 
 def run_exit_checks(status: int) -> int:
     """Does the work of a normal exit, for a process that is about to call `os._exit`. Returns the status to exit with."""
+
+@final
+class Bulk:
+    """Calls for many files, in flight together. Each returns a value or an exception for each item that it has begun."""
+
+    def __new__(cls, client: Client) -> Bulk: ...
+    def stat(self, paths: Sequence[str]) -> list[FileInfo | OSError]: ...
+    def read(
+        self, files: Sequence[tuple[str, Sequence[tuple[int | None, int | None]]]], stops: bool
+    ) -> list[list[bytes] | OSError]: ...
+    def mkdir(self, paths: Sequence[str]) -> list[OSError | tuple[()]]: ...
+    def delete(self, paths: Sequence[str], recursive: bool) -> list[OSError | tuple[()]]: ...
+    def rename(self, pairs: Sequence[tuple[str, str]]) -> list[OSError | tuple[()]]: ...
+    def copy(
+        self, pairs: Sequence[tuple[str, str]], files_max: int, skips_missing: bool
+    ) -> list[OSError | tuple[()]]: ...
+    def upload(
+        self, files: Sequence[tuple[str, Generator[bytes]]], files_max: int, overwrite: bool, write_type: str | None
+    ) -> list[OSError | tuple[()]]: ...
+    def download(
+        self, files: Sequence[tuple[str, Generator[Any, Any]]], files_max: int
+    ) -> list[OSError | tuple[()]]: ...
 
 @final
 class Calls:

@@ -25,7 +25,7 @@ from fsspec.core import get_compression
 from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import isfilelike, stringify_path
 
-from citius import _citius, overlap, selection
+from citius import _citius, bulk, overlap, selection
 from citius.client import Client, user_or_environment
 from citius.closing import Reason, reason_of_upload
 from citius.file import TO_THE_END, File, report_discarded
@@ -127,6 +127,13 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
             entries = [self.info(path)]
         return entries if detail else [entry["name"] for entry in entries]
 
+    def sizes(self, paths):
+        return [info.size for info in bulk.checked(self._stat_all(paths))]
+
+    def _stat_all(self, paths) -> list:
+        """The `FileInfo` or the exception for each path."""
+        return _citius.Bulk(self.client).stat([self._strip_protocol(path) for path in paths])
+
     def exists(self, path, **kwargs):
         return self._type(path) is not None
 
@@ -192,8 +199,34 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
         (data,) = reader.read_ranges([_range(reader, start, end)])
         return data
 
+    def cat(self, path, recursive=False, on_error="raise", *, maxdepth=None, start=None, end=None, **kwargs):
+        paths = self.expand_path(path, recursive, maxdepth)
+        if not selection.is_list(path) and paths == [self._strip_protocol(path)]:
+            return self.cat_file(paths[0], start, end)
+        results = self._read_slices({each: [(start, end)] for each in paths}, raises=on_error == "raise")
+        contents = {each: data for each, (data,) in zip(paths, results)}
+        return {each: data for each, data in contents.items() if on_error == "return" or isinstance(data, bytes)}
+
+    def _read_slices(self, slices_by_path: dict, raises: bool) -> list[list]:
+        """The slices of each file. Unless it `raises`, each slice of a file that has failed is the exception."""
+        files = [(self._strip_protocol(path), slices) for path, slices in slices_by_path.items()]
+        if len(files) == 1:
+            # A reader saves a copy of the bytes.
+            ((path, slices),) = files
+            try:
+                reader = self.client.open_reader(path)
+                return [reader.read_ranges([_range(reader, start, end) for start, end in slices])]
+            except OSError as error:
+                if raises:
+                    raise
+                return [[error] * len(slices)]
+        results = _citius.Bulk(self.client).read(files, raises)
+        if raises:
+            return bulk.checked(results)
+        return [each if isinstance(each, list) else [each] * len(slices) for each, (_, slices) in zip(results, files)]
+
     def cat_ranges(self, paths, starts, ends, max_gap=None, on_error="return", **kwargs):
-        """Reads all ranges of a file in parallel."""
+        """Reads all ranges of all files in parallel."""
         if not isinstance(paths, list):
             raise TypeError("paths must be a list")
         starts = starts if isinstance(starts, list) else [starts] * len(paths)
@@ -203,15 +236,11 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
         indexes_by_path = defaultdict(list)
         for index, path in enumerate(paths):
             indexes_by_path[path].append(index)
+        slices = {
+            path: [(starts[index], ends[index]) for index in indexes] for path, indexes in indexes_by_path.items()
+        }
         results = [None] * len(paths)
-        for path, indexes in indexes_by_path.items():
-            try:
-                reader = self.client.open_reader(self._strip_protocol(path))
-                parts = reader.read_ranges([_range(reader, starts[index], ends[index]) for index in indexes])
-            except Exception as error:
-                if on_error != "return":
-                    raise
-                parts = [error] * len(indexes)
+        for indexes, parts in zip(indexes_by_path.values(), self._read_slices(slices, raises=on_error != "return")):
             for index, part in zip(indexes, parts):
                 results[index] = part
         return results
@@ -252,8 +281,11 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
         if reason is not Reason.DELIBERATE:
             return report_discarded(", ".join(target for _, target in pairs), reason)
         selection.check_collisions(local, pairs)
-        overlap.check(local, self, pairs)
-        super().put(*_unzip(selection.markers_last(pairs)), callback=callback, **kwargs)
+        pairs = selection.markers_last(pairs)
+        # Only `open` knows transactions and further options.
+        if overlap.check(local, self, pairs) or self._intrans or kwargs.keys() - {"mode"}:
+            return super().put(*_unzip(pairs), callback=callback, **kwargs)
+        bulk.put(self, pairs, callback, overwrite=kwargs.get("mode") != "create")
 
     def _put_unclosed(self, pairs: list[tuple[str, str]], is_unwinding: bool) -> None:
         """Uploads the local files of a cache as files that the program has not closed."""
@@ -282,23 +314,22 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
         local = _local_file_system(lpath)
         pairs = selection.plan_copy(self, rpath, local, lpath, recursive, maxdepth)
         selection.check_collisions(self, pairs)
-        overlap.check(self, local, pairs)
-        super().get(*_unzip(selection.markers_last(pairs)), callback=callback, **kwargs)
+        pairs = selection.markers_last(pairs)
+        if overlap.check(self, local, pairs) or kwargs:
+            return super().get(*_unzip(pairs), callback=callback, **kwargs)
+        bulk.get(self, pairs, callback, _replacement)
 
     def copy(self, path1, path2, recursive=False, maxdepth=None, on_error=None, **kwargs):
         """As in fsspec, a recursive copy passes over files that are missing by default. It then leaves out `_SUCCESS` too."""
         pairs = selection.markers_last(selection.plan_copy(self, path1, self, path2, recursive, maxdepth))
         pairs = selection.plan_within(self, pairs)
-        overlap.check(self, self, pairs)
+        skips_missing = on_error != "raise" and (on_error is not None or bool(recursive))
+        sources = {source for source, _ in pairs}
+        keeps_order = overlap.check(self, self, pairs) or any(target in sources for _, target in pairs)
         is_whole = True
-        for source, target in pairs:
-            try:
-                if is_whole or not Client._copy_round(target):
-                    self.cp_file(source, target, **kwargs)
-            except FileNotFoundError:
-                if on_error == "raise" or (on_error is None and not recursive):
-                    raise
-                is_whole = False
+        for steps in [[pair] for pair in pairs] if keeps_order else [pairs]:
+            if is_whole or not Client._copy_round(steps[0][1]):
+                is_whole &= bulk.copy(self.client, steps, skips_missing)
 
     def cp_file(self, path1, path2, **kwargs):
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
@@ -346,16 +377,16 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
                         errno.ENOTEMPTY, f"{self._parent(each)} cannot be removed, because {each} is below maxdepth"
                     )
         # The master removes whole trees. Unlike a listing, it follows no links.
-        for each in selection.outermost(paths) if recursive else reversed(paths):
-            self.client.delete(each, recursive=bool(recursive))
+        paths = selection.outermost(paths) if recursive else sorted(paths, key=lambda each: -each.count("/"))
+        bulk.checked(_citius.Bulk(self.client).delete(paths, bool(recursive)))
 
     def mv(self, path1, path2, recursive=False, maxdepth=None, **kwargs):
         """Renames each file or directory atomically. Between mounts, the workers move them as for `citius mv`."""
         pairs = selection.plan_within(self, selection.markers_last(self._plan_move(path1, path2, recursive, maxdepth)))
-        overlap.check(self, self, pairs)
-        for source, target in pairs:
-            self.client.mkdir(self._parent(target), parents=True)
-            self.client.move(source, target, overwrite=True)
+        keeps_order = overlap.check(self, self, pairs) or selection.are_entangled(pairs)
+        for steps in [[pair] for pair in pairs] if keeps_order else [pairs]:
+            bulk.make_directories(self.client, [self._parent(target) for _, target in steps])
+            bulk.move(self.client, steps)
 
     def _plan_move(self, source, target, recursive, maxdepth):
         """Like the plan of a copy, but directories move as a whole, unless the depth is limited."""
@@ -366,7 +397,7 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
             return [pair for pair in pairs if not self.isdir(pair[0])]
         paths = selection.expand(self, source, removes=True)
         # This also finds a missing source before anything is changed.
-        files = [path for path in paths if self.info(path)["type"] == "file"]
+        files = [path for path, info in zip(paths, bulk.checked(self._stat_all(paths))) if not info.is_directory]
         if selection.is_list(source):
             paths = selection.outermost(paths)
         elif paths == [self._strip_protocol(source)]:

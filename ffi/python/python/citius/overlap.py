@@ -10,45 +10,55 @@ import functools
 import os
 import posixpath
 import uuid
-from collections import defaultdict
+from collections import Counter, defaultdict
 
 from fsspec.implementations.local import LocalFileSystem
 
+from citius.bulk import checked
 from citius.selection import ancestors
 
 # A path that fails with one of these errors is not compared. If the error matters, the copy itself reports it.
 UNREADABLE = (FileNotFoundError, NotADirectoryError, PermissionError)
 
 
-def check(source_fs, target_fs, pairs: list[tuple[str, str]]) -> None:
-    """Raises ValueError if a step would replace a later source, or copy a directory into itself."""
-    suspects = defaultdict(dict)
-    for find in (_later_sources, _own_trees):
-        for target_directory, source_directory, problem in find(source_fs, target_fs, pairs):
-            suspects[target_directory].setdefault(source_directory, problem)
+def check(source_fs, target_fs, pairs: list[tuple[str, str]]) -> bool:
+    """Raises ValueError if a step would replace a later source, or copy a directory into itself.
+
+    Returns whether a step may replace an earlier source, so that the steps must run in their order.
+    """
+    suspects, keeps_order = defaultdict(dict), False
+    for step, others in _replaced_sources(source_fs, target_fs, pairs):
+        source, target = pairs[step]
+        keeps_order |= others[0] < step
+        for path in (pairs[other][0] for other in others if other > step):
+            problem = f"{source} would replace {path}, which is a source too"
+            suspects[posixpath.dirname(target)].setdefault(posixpath.dirname(path), problem)
+    for target_directory, source_directory, problem in _own_trees(source_fs, target_fs, pairs):
+        suspects[target_directory].setdefault(source_directory, problem)
     for directory, problems in suspects.items():
         if same := _find_same(target_fs, directory, source_fs, problems):
             raise ValueError(
                 f"{problems[same]}, because {directory} and {same} are one directory: choose another target"
             )
+    return keeps_order
 
 
-def _later_sources(source_fs, target_fs, pairs):
-    """Yields (target directory, source directory, problem) for each target that looks like a later source."""
+def _replaced_sources(source_fs, target_fs, pairs):
+    """Yields the index of each step whose target looks like a source, with the rising indexes of these sources."""
+    source_names, target_names = ([posixpath.basename(pair[side]) for pair in pairs] for side in (0, 1))
+    counts = Counter(source_names)
+    steps = [step for step, name in enumerate(target_names) if counts[name] > (source_names[step] == name)]
+    found = zip(steps, _looks_of_all(target_fs, [pairs[step][1] for step in steps]))
+    existing = {step: looks for step, looks in found if looks}
     # To save requests, a source is examined only if a target with the same name exists.
-    unseen, later = defaultdict(list), defaultdict(lambda: defaultdict(list))
-    for source, target in reversed(pairs):
-        name = posixpath.basename(target)
-        if (name in unseen or name in later) and (looks := _looks(target_fs, target)):
-            for path in unseen.pop(name, []):
-                later[name][_looks(source_fs, path)].append(path)
-            for path in later[name][looks]:
-                yield (
-                    posixpath.dirname(target),
-                    posixpath.dirname(path),
-                    f"{source} would replace {path}, which is a source too",
-                )
-        unseen[posixpath.basename(source)].append(source)
+    names = {target_names[step] for step in existing}
+    others = [other for other, name in enumerate(source_names) if name in names]
+    alike = defaultdict(list)
+    for other, looks in zip(others, _looks_of_all(source_fs, [pairs[other][0] for other in others])):
+        alike[source_names[other], looks].append(other)
+    for step, looks in existing.items():
+        if same := alike[target_names[step], looks]:
+            yield step, same
 
 
 def _own_trees(source_fs, target_fs, pairs):
@@ -89,6 +99,15 @@ def _looks(fs, path: str) -> tuple | None:
     except UNREADABLE:
         return None
     return int(info["mtime"]), info["size"] if info["type"] == "file" else None
+
+
+def _looks_of_all(fs, paths: list[str]) -> list[tuple | None]:
+    if isinstance(fs, LocalFileSystem):
+        return [_looks(fs, path) for path in paths]
+    return [
+        None if isinstance(info, OSError) else (int(info.modified), None if info.is_directory else info.size)
+        for info in checked(fs._stat_all(paths), *UNREADABLE)
+    ]
 
 
 def _names(fs, directory: str) -> set[str] | None:

@@ -132,6 +132,12 @@ def plan_within(fs, pairs: list[tuple[str, str]]) -> list[tuple[str, str]]:
     return pairs
 
 
+def are_entangled(pairs: list[tuple[str, str]]) -> bool:
+    """Whether a source or a target is at or below another one."""
+    paths = [path for pair in pairs for path in pair]
+    return len(set(outermost(paths))) < len(paths)
+
+
 def _pattern(fs, path: str, removes: bool = False) -> str | None:
     """Returns the glob pattern for `path`, or None if it is a literal name.
 

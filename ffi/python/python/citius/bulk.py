@@ -1,0 +1,137 @@
+"""Runs the steps of fsspec's calls for many files, which the native client keeps in flight together.
+
+After a failure no further step begins. Those in flight finish, and the first failure in the order of the steps is raised.
+"""
+
+import errno
+import os
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterable
+from contextlib import AbstractContextManager, ExitStack, closing
+from typing import Any, BinaryIO
+
+from fsspec import AbstractFileSystem, Callback
+
+from citius._citius import Bulk, Client
+from citius.unclosed import release_path
+
+# The source and the target of a file or directory.
+Step = tuple[str, str]
+
+SMALL_FILE_BYTES_MAX = 1 << 20
+# Files in flight. A large one has parallel requests of its own, and takes the memory of a worker until it is stored.
+SMALL_FILES_MAX = 64
+LARGE_FILES_MAX = 8
+
+
+def checked(results: list[Any], *tolerated: type[OSError]) -> list[Any]:
+    """Raises the first exception among the results, unless it is tolerated."""
+    for result in results:
+        if isinstance(result, BaseException) and not isinstance(result, tolerated):
+            raise result
+    return results
+
+
+def make_directories(client: Client, paths: Iterable[str]) -> None:
+    checked(Bulk(client).mkdir(sorted(set(paths), key=lambda path: (path.count("/"), path))))
+
+
+def put(fs: AbstractFileSystem, pairs: list[Step], callback: Callback, overwrite: bool) -> None:
+    def read(source: str, target: str) -> Generator[bytes, None, None]:
+        with callback.branched(source, target) as progress, open(source, "rb") as file:
+            progress.set_size(os.fstat(file.fileno()).st_size)
+            release_path(target, "wb")
+            while data := file.read(fs.blocksize):
+                yield data
+                progress.relative_update(len(data))
+            yield b""
+        callback.relative_update()
+
+    callback.set_size(len(pairs))
+    directories, rounds = _plan(pairs, [None if os.path.isdir(source) else _local_size(source) for source, _ in pairs])
+    make_directories(fs.client, directories)
+    callback.relative_update(len(directories))
+    for steps, files_max in rounds:
+        with ExitStack() as stack:
+            files = [(target, stack.enter_context(closing(read(source, target)))) for source, target in steps]
+            checked(Bulk(fs.client).upload(files, files_max, overwrite, fs.write_type))
+
+
+def get(
+    fs: AbstractFileSystem,
+    pairs: list[Step],
+    callback: Callback,
+    open_target: Callable[[str], AbstractContextManager[BinaryIO]],
+) -> None:
+    def write(source: str, target: str) -> Generator[int | None, Any, None]:
+        size = yield size_of[source]
+        with callback.branched(source, target) as progress, open_target(target) as file:
+            progress.set_size(size)
+            while data := (yield None):
+                progress.relative_update(file.write(data))
+        callback.relative_update()
+
+    callback.set_size(len(pairs))
+    for source, _ in pairs:
+        release_path(source, "rb")
+    sizes = _sizes(fs.client, pairs)
+    size_of = {source: size for (source, _), size in zip(pairs, sizes)}
+    directories, rounds = _plan(pairs, sizes)
+    for directory in directories:
+        os.makedirs(directory, exist_ok=True)
+        callback.relative_update()
+    for steps, files_max in rounds:
+        with ExitStack() as stack:
+            files = [(source, stack.enter_context(closing(write(source, target)))) for source, target in steps]
+            checked(Bulk(fs.client).download(files, files_max))
+
+
+def copy(client: Client, pairs: list[Step], skips_missing: bool) -> bool:
+    """Returns whether no source was missing. After a missing one, it leaves out the success markers."""
+    directories, rounds = _plan(pairs, _sizes(client, pairs))
+    make_directories(client, directories)
+    is_whole = True
+    for steps, files_max in rounds:
+        if is_whole or not Client._copy_round(steps[0][1]):
+            results = Bulk(client).copy(steps, files_max, skips_missing)
+            is_whole &= not any(checked(results, *[FileNotFoundError] * skips_missing))
+    return is_whole
+
+
+def move(client: Client, pairs: list[Step]) -> None:
+    for steps in _grouped(pairs, lambda step: Client._copy_round(step[1])).values():
+        while steps:
+            results = Bulk(client).rename(steps)
+            # The workers move what a rename cannot take to another mount.
+            crossing = [step for step, error in zip(steps, results) if error and error.errno == errno.EXDEV]
+            checked([error for error in results if error and error.errno != errno.EXDEV])
+            for source, target in crossing:
+                client.move(source, target, overwrite=True)
+            steps = steps[len(results) :]
+
+
+def _plan(pairs: list[Step], sizes: list[int | None]) -> tuple[list[str], list[tuple[list[Step], int]]]:
+    """The directories to make, and the rounds of files, each with its limit. The size of a directory is None."""
+    files = {pair: size for pair, size in zip(pairs, sizes) if size is not None}
+    rounds = _grouped(files, lambda step: (Client._copy_round(step[1]), files[step] > SMALL_FILE_BYTES_MAX))
+    return (
+        [target for (_, target), size in zip(pairs, sizes) if size is None],
+        [(steps, LARGE_FILES_MAX if is_large else SMALL_FILES_MAX) for (_, is_large), steps in rounds.items()],
+    )
+
+
+def _grouped(steps: Iterable[Step], key: Callable[[Step], Any]) -> dict[Any, list[Step]]:
+    groups = defaultdict(list)
+    for step in steps:
+        groups[key(step)].append(step)
+    return dict(sorted(groups.items()))
+
+
+def _sizes(client: Client, pairs: list[Step]) -> list[int | None]:
+    """A missing source counts as an empty file, whose step then fails."""
+    found = checked(Bulk(client).stat([source for source, _ in pairs]), FileNotFoundError, NotADirectoryError)
+    return [0 if isinstance(info, OSError) else None if info.is_directory else info.size for info in found]
+
+
+def _local_size(path: str) -> int:
+    return os.path.getsize(path) if os.path.exists(path) else 0
