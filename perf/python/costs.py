@@ -8,6 +8,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
 from unittest import mock
 
@@ -59,19 +60,27 @@ class Lake:
     cluster: servers.Citius
     direct: servers.Bucket
     cost: Callable[[Callable], Cost]
+    _delayed_max: Synchronized
+
+    def requests_at_once(self, work: Callable) -> int:
+        """The most requests that wait for the bucket at the same time."""
+        self._delayed_max.value = 0
+        work()
+        return self._delayed_max.value
 
 
 @contextlib.contextmanager
-def lake(folder: Path, *flags: str) -> Iterator[Lake]:
+def lake(folder: Path, *flags: str, delay: float = 0.005) -> Iterator[Lake]:
     counters = {name: multiprocessing.Value("q") for name in ("requests", "fetches")}
+    gauges = {name: multiprocessing.Value("q") for name in ("delayed", "delayed_max")}
     with (
         mock.patch.dict(os.environ),
         servers.seaweedfs(folder) as direct,
-        servers.delayed(direct, 0.005, **counters) as distant,
+        servers.delayed(direct, delay, **counters, **gauges) as distant,
         servers.citius_local(folder, 256, "--shards=1", "--hugepage-pool=false", *flags) as cluster,
     ):
         cluster.mount("/lake", distant)
-        yield Lake(cluster, direct, cost_meter(cluster, *counters.values()))
+        yield Lake(cluster, direct, cost_meter(cluster, *counters.values()), gauges["delayed_max"])
 
 
 def check_epoch(lake: Lake, list_names: Callable, read: Callable, exists: Callable) -> None:

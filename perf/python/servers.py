@@ -157,6 +157,8 @@ class Watch:
 
     sent: object = None  # Counts the bytes to the store.
     requests: object = None
+    delayed: object = None  # The responses that are being delayed.
+    delayed_max: object = None  # The most that were delayed at once; needs `delayed`.
     copies: object = None  # Counts the requests that copy an object.
     fetches: object = None  # Counts those that read one, but for attribute objects.
     attribute_fetches: object = None
@@ -218,7 +220,12 @@ def delayed(
                         count(watch.attribute_fetches if b"/.citius-attributes/" in line else watch.fetches, 1)
                 due += len(data) / bytes_per_second
                 if (pause := due - time.monotonic()) > 0.001:
+                    count(watch.delayed, 1)
+                    if watch.delayed_max is not None:
+                        with watch.delayed_max.get_lock():
+                            watch.delayed_max.value = max(watch.delayed_max.value, watch.delayed.value)
                     time.sleep(pause)
+                    count(watch.delayed, -1)
                 (client if source is store else store).sendall(data)
                 # A client need not wait for `100 Continue`, so the response can follow it directly.
                 previous = None if source is store and data.startswith(b"HTTP/1.1 100") else source

@@ -1,12 +1,17 @@
 """Calls to the master and requests to the bucket for small files."""
 
+import contextlib
+import functools
 import os
 import random
+import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import boto3
 import costs
 import pytest
+from conftest import wait_until
 
 pytestmark = pytest.mark.parametrize("store", ["s3"])
 
@@ -27,11 +32,15 @@ def directory(store):
     return "/"
 
 
+def s3_of(lake):
+    keys = {"aws_access_key_id": lake.direct.key, "aws_secret_access_key": lake.direct.secret}
+    return boto3.client("s3", endpoint_url=lake.direct.endpoint, region_name=lake.direct.region, **keys)
+
+
 @pytest.fixture
 def put(lake):
     """Puts objects into the bucket, as another program would."""
-    keys = {"aws_access_key_id": lake.direct.key, "aws_secret_access_key": lake.direct.secret}
-    s3 = boto3.client("s3", endpoint_url=lake.direct.endpoint, region_name=lake.direct.region, **keys)
+    s3 = s3_of(lake)
 
     def put(names, content):
         with ThreadPoolExecutor(8) as pool:
@@ -94,3 +103,53 @@ def test_a_page_of_a_scratch_directory_takes_five_calls(lake, fuse):
     cost = lake.cost(store)
     assert cost.own_calls() <= 550, cost
     assert all((pages / str(number)).read_bytes() == bytes([number]) * (256 << 10) for number in range(100))
+
+
+def test_commands_for_many_paths_keep_many_requests_in_flight(tmp_path, store):
+    with costs.lake(tmp_path, delay=0.1) as lake:
+        s3, at_once = s3_of(lake), {}
+        for command in "load", "pin", "ls", "du", "rm":
+            # Each file has a top directory of its own, so that no listing finds another.
+            names = [f"{command}{number}/file" for number in range(32)]
+            for name in names:
+                s3.put_object(Bucket=lake.direct.name, Key=name, Body=b"")
+            lake.cluster.run("ls", "/lake")
+            at_once[command] = lake.requests_at_once(
+                functools.partial(lake.cluster.run, command, *(f"/lake/{name}" for name in names))
+            )
+        assert min(at_once.values()) >= 8, at_once
+
+
+def test_an_append_keeps_the_tags_that_another_program_has_just_set(lake, here):
+    """Tags leave the ETag alone, so the condition of the PUT cannot protect them: each append needs its HEAD."""
+    s3, key = s3_of(lake), {"Bucket": lake.direct.name, "Key": "events"}
+
+    def append():
+        with open(here / "lake/events", "ab") as file:
+            file.write(b"x")
+
+    append(), append()
+    etag, tags = s3.head_object(**key)["ETag"], [{"Key": "keep", "Value": "yes"}]
+    s3.put_object_tagging(**key, Tagging={"TagSet": tags})
+    assert s3.head_object(**key)["ETag"] == etag
+    append()
+    assert (s3.get_object(**key)["Body"].read(), s3.get_object_tagging(**key)["TagSet"]) == (b"xxx", tags)
+
+
+def test_open_files_start_no_thread_each(lake, here):
+    s3, top, tasks = s3_of(lake), here / "lake/open", Path(f"/proc/{here.server()}/task")
+    top.mkdir()
+    with contextlib.ExitStack() as stack:
+        for number in range(300):
+            stack.enter_context(open(top / str(number), "wb", buffering=0)).write(b"x")
+        # The arrival of this later log shows that the mount has looked at the other files.
+        stack.enter_context(open(top / "log", "ab", buffering=0)).write(b"x")
+        before, threads = set(os.listdir(tasks)), set()
+
+        def has_log():
+            threads.update(os.listdir(tasks))
+            time.sleep(0.2)
+            return s3.list_objects_v2(Bucket=lake.direct.name, Prefix="open/log")["KeyCount"]
+
+        wait_until(has_log)
+        assert len((threads | set(os.listdir(tasks))) - before) <= 8

@@ -1,9 +1,13 @@
 """Calls to the master and requests to the bucket for small files."""
 
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import fsspec
+import pytest
+
+import citius
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "perf/python"))
 import costs
@@ -19,3 +23,63 @@ def test_an_epoch_over_cached_files_leaves_master_and_bucket_alone(tmp_path):
             lambda name: files.cat_file(f"/lake/set/{name}"),
             lambda name: files.exists(f"/lake/set/{name}"),
         )
+
+
+@pytest.fixture(scope="module")
+def distant(tmp_path_factory):
+    with costs.lake(tmp_path_factory.mktemp("distant"), delay=0.1) as lake:
+        address, token = [(lake.cluster.home / name).read_text().strip() for name in ("endpoint", "token")]
+        yield lake, fsspec.filesystem("citius", address=address, token=token)
+
+
+def test_calls_for_many_files_keep_many_requests_in_flight(distant, tmp_path):
+    lake, files = distant
+    (local := tmp_path / "up").mkdir()
+    names = [f"{number:02}" for number in range(32)]
+    for name in names:
+        (local / name).write_text(name)
+
+    def paths(directory):
+        return [f"/lake/{directory}/{name}" for name in names]
+
+    read = []
+    calls = {
+        "put": lambda: files.put(str(local), "/lake/put", recursive=True),
+        "copy": lambda: files.copy("/lake/put", "/lake/copy", recursive=True),
+        "mv": lambda: files.mv(paths("copy"), paths("moved")),
+        "cat_ranges": lambda: read.append(files.cat_ranges(paths("moved"), 1, 2)),
+        "cat": lambda: read.append(list(files.cat(paths("moved")).values())),
+        "get": lambda: files.get("/lake/moved", str(tmp_path / "down"), recursive=True),
+        "rm": lambda: files.rm(paths("moved")),
+    }
+    at_once = {}
+    for name, call in calls.items():
+        if name in ("cat_ranges", "cat", "get"):
+            lake.cluster.run("free", "/lake/moved")
+        at_once[name] = lake.requests_at_once(call)
+    print(at_once)
+    assert min(at_once.values()) >= 8, at_once
+    assert read == [[name[1].encode() for name in names], [name.encode() for name in names]]
+    assert [(tmp_path / "down" / name).read_text() for name in names] == names and files.ls("/lake/moved") == []
+
+
+def test_concurrent_creates_make_their_directory_once(distant):
+    lake, files = distant
+    count = 64
+    batch = lake.cost(lambda: files.pipe({f"/lake/batch/{number}": b"x" for number in range(count)}))
+    assert batch.requests <= count + 16, batch
+
+    files.mkdir("/lake/made")
+    existing = lake.cost(lambda: files.pipe({f"/lake/made/{number}": b"x" for number in range(count)}))
+    assert existing.requests <= count + 16, existing
+
+    clients = [citius.connect(files.client.address, files.client._arguments[1]) for _ in range(16)]
+    with ThreadPoolExecutor(len(clients)) as pool:
+
+        def write(directory):
+            list(pool.map(lambda client: client.write_files([(f"{directory}/{id(client)}", b"x")]), clients))
+
+        apart = lake.cost(lambda: write("/lake/apart"))
+    print(batch, existing, apart)
+    # Each client may look for the directory by itself, with a HEAD and a listing.
+    assert apart.requests <= 3 * len(clients) + 8, apart
