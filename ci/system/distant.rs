@@ -168,6 +168,9 @@ fn a_client_that_asks_the_store_sees_and_replaces_foreign_changes_at_once() {
         (0..3).for_each(|number| read(client, number));
         assert_eq!(client.stat("/data/d/003").unwrap_err().status(), Status::NotFound);
     }
+    // Calls for several names are a scan, whose answers may be a second old. A pause ends it.
+    let end_scan = || std::thread::sleep(std::time::Duration::from_secs(1));
+    end_scan();
     bucket.prefix.put("d/000", vec![1]);
     bucket.prefix.delete("d/001");
     bucket.prefix.put_all(["d/003", "d/004"].map(|name| (name.to_owned(), vec![1])));
