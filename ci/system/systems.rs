@@ -504,6 +504,32 @@ mod more {
     }
 
     #[test]
+    fn a_user_gets_no_right_that_an_acl_of_hdfs_withholds() {
+        let (server, system) = System::start(Hdfs::start(), |server| {
+            MountSpec::new(format!("{}{}", server.name_node(), server.folder())).option("hadoop_user", server.user())
+        });
+        system.mkdir("d");
+        ["plain", "banned", "masked", "d/f"].iter().for_each(|name| system.put(name, b"theirs"));
+        for (name, entries) in
+            [("banned", "user:eve:---"), ("d", "user:eve:---"), ("masked", "user:hive:r--,group::---,other::---")]
+        {
+            system.runtime.block_on(server.modify_acl(name, entries)).unwrap();
+        }
+        let team = crate::users::Team::on(system.local(true), tempfile::tempdir().unwrap());
+        team.local.run(&["chown", "admin:ml", "/data"]);
+        team.local.run(&["cp", "/data/banned", "/data/copy"]);
+        let reads = |user: &str, name: &str| match team.client(user).read_file(&format!("/data/{name}")) {
+            Err(error) if error.status() == citius_client::Status::PermissionDenied => false,
+            read => read.unwrap() == b"theirs",
+        };
+        let readable = |user| ["plain", "banned", "masked", "d/f"].map(|name| reads(user, name));
+        assert_eq!([readable("bo"), readable("eve")], [[true, true, false, true], [true, false, false, false]]);
+        assert!(!reads("eve", "copy"));
+        team.admin.rename("/data/banned", "/data/plain", true).unwrap();
+        assert!(!reads("eve", "plain"), "the ACL has moved with its file");
+    }
+
+    #[test]
     fn read_only_lifecycle_on_opendal() {
         let (server, native) = webdav();
         let spec = MountSpec::new("opendal+webdav:///day").option("endpoint", server.webdav());

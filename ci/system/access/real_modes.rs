@@ -204,6 +204,30 @@ fn a_second_mount_of_a_bucket_bypasses_no_right_that_only_the_masters_keep() {
 }
 
 #[test]
+fn the_rights_of_a_mount_that_cannot_be_opened_still_count_in_a_second_mount() {
+    let prefix = Prefix::new("unopened-mount");
+    let (local, dir) = (Process::local(&[]), tempfile::tempdir().unwrap());
+    ["private", "public"].iter().for_each(|key| prefix.put(key, b"theirs".to_vec()));
+    let authority = dir.path().join("ca.pem");
+    fs::write(&authority, run(&local, "tls ca")).unwrap();
+    let flags =
+        ["--option=attributes=masters".to_owned(), format!("--option=ca_certificate_file={}", authority.display())];
+    prefix.mount_through(prefix.endpoint(), &local, "/data", &[&flags[0], &flags[1]]);
+    prefix.mount_through(prefix.endpoint(), &local, "/same", &[]);
+    let mut team = Team::on(local, dir);
+    run(&team.local, "chmod 600 /data/private");
+    team.local.kill();
+    fs::remove_file(authority).unwrap();
+    team.local.restart();
+    crate::support::poll("the mount is degraded", || {
+        let warnings = team.local.client().cluster().unwrap().warnings.concat();
+        warnings.contains("ca_certificate_file").then_some(()).ok_or(warnings)
+    });
+    let eve = team.client("eve");
+    assert_eq!(["/same/private", "/same/public"].map(|path| is_allowed(eve.read_file(path))), [false, true]);
+}
+
+#[test]
 fn a_user_gets_no_right_that_the_acl_of_a_folder_withholds() {
     let team = Team::start(&[]);
     run(&team.local, "user add daemon");
@@ -234,6 +258,16 @@ fn a_user_gets_no_right_that_the_acl_of_a_folder_withholds() {
     assert_eq!(readable("daemon"), [false; 4]);
     assert_eq!(readable("eve"), [false, true, true, true]);
     assert!(!is_allowed(write(&team.client("bo"), "/data/masked")));
+
+    // The copies are no more open than their sources.
+    for name in ["masked", "banned", "d"] {
+        run(&team.local, &format!("cp -r /data/{name} /data/copy-of-{name}"));
+    }
+    for (user, name) in [("bo", "masked"), ("daemon", "banned"), ("daemon", "d/f")] {
+        assert!(!is_allowed(team.client(user).read_file(&format!("/data/copy-of-{name}"))), "{user} reads {name}");
+    }
+    assert!(run(&team.local, "getfacl /data/banned").contains("user:daemon:---"));
+
     setfacl("group::r", "masked");
     assert_eq!(readable("bo"), [true, true, true, false]);
 }

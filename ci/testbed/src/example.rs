@@ -42,7 +42,7 @@ pub(crate) fn open(spec: &MountSpec) -> Result<Tree> {
         Example { disk: Arc::new(Mutex::new(BTreeMap::from([(String::new(), root)]))) }
     };
     let example = DISKS.lock().entry(name.to_owned()).or_insert_with(blank).clone();
-    Ok(Tree::new(spec.redacted_uri(), None, TrafficSettings::default(), Box::new(example)))
+    Ok(Tree::new(spec.redacted_uri(), &spec.redacted_uri(), TrafficSettings::default(), Box::new(example)))
 }
 
 fn missing(path: &str) -> Error {

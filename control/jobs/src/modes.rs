@@ -52,14 +52,14 @@ pub fn copy_directory(client: &Client, source: Option<u32>, to: &str) -> Result<
 /// they can both list and enter the source. A superuser's copy of a private directory has the owner and the group of
 /// the source.
 pub(crate) fn copy_listed_directory(client: &Client, from: &Entry, to: &str) -> Result<(), Error> {
-    let mode = from.info.attributes.as_ref().and_then(|attributes| attributes.mode);
-    if !from.info.has_acl && mode.is_none_or(|mode| mode & LISTED_BY_ALL == LISTED_BY_ALL) {
+    // A listing does not show the ACL that a directory has in its file system.
+    let mut source = client.permissions(&from.path)?;
+    if !source.access.is_extended() && source.mode() & LISTED_BY_ALL == LISTED_BY_ALL {
         return client.mkdir(to, true);
     }
     let parent = NamespacePath::parse(to)?.parent().unwrap_or_else(NamespacePath::root);
     let parent = none_if_missing(client.permissions(parent.as_str()))?.unwrap_or_else(Permissions::closed);
     let user = client.whoami()?;
-    let mut source = client.permissions(&from.path)?;
     let inherits_the_same = user.is_superuser() && source == parent && parent.default.0.is_empty();
     source.access.0.iter_mut().filter(|entry| entry.rights & SEARCH == 0).for_each(|entry| entry.rights = 0);
     if source.is_public() || inherits_the_same {

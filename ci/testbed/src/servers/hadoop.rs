@@ -57,7 +57,7 @@ pub(super) async fn make_folder(web: &str) -> io::Result<()> {
     put(&format!("{web}/webhdfs/v1{FOLDER}?op=SETOWNER&owner={USER}&user.name={SUPERUSER}")).await
 }
 
-async fn put(uri: &str) -> io::Result<()> {
+pub(super) async fn put(uri: &str) -> io::Result<()> {
     let answer = call(Request::put(uri).body(Bytes::new()).map_err(io::Error::other)?).await?;
     if answer.status().is_success() {
         return Ok(());

@@ -9,7 +9,7 @@ use citius_understore::MountSpec;
 use tempfile::TempDir;
 
 use super::{
-    hadoop::{FOLDER, USER, configure, java, make_folder},
+    hadoop::{FOLDER, USER, configure, java, make_folder, put},
     install::{Installed, install},
     kdc::Kdc,
     ports::Ports,
@@ -140,6 +140,14 @@ impl Hdfs {
     /// The installed version.
     pub fn version(&self) -> &str {
         &self.installed.version
+    }
+
+    /// Adds entries, such as `user:eve:---`, to the ACL of a path in the folder.
+    ///
+    /// # Errors
+    /// If the name node refuses them.
+    pub async fn modify_acl(&self, path: &str, entries: &str) -> io::Result<()> {
+        put(&format!("{}{FOLDER}/{path}?op=MODIFYACLENTRIES&aclspec={entries}&user.name={USER}", self.web())).await
     }
 
     /// Kills the cluster with SIGKILL and starts it again with the same data and the same ports of the name node.

@@ -48,7 +48,15 @@ impl Access {
                 let path = NamespacePath::parse(path)?;
                 match self.resolver.resolve(&path, now_ms).await?.entry {
                     PathEntry::Missing => return Err(not_found(&path)),
-                    entry => AccessOutcome::Permissions(self.shown_permissions(&path, &entry)?),
+                    entry => {
+                        let mut shown = self.shown_permissions(&path, &entry)?;
+                        // Copies and moves start from this answer, and would otherwise be more open than their source.
+                        if let Some(real) = Box::pin(self.resolver.real_acl(&path)).await? {
+                            shown.access =
+                                with_real_entries(shown.access.clone(), &shown.access, &real, &AclEdit::default());
+                        }
+                        AccessOutcome::Permissions(shown)
+                    }
                 }
             }
             AccessOperation::CheckNames(path, names) => {
@@ -171,7 +179,9 @@ impl Access {
             && !resolved.mounted.read_only
             && let Some(real) = resolved.mounted.real_permissions(resolved.store_path(path)).await?
         {
-            permissions = with_real_entries(permissions, &shown, &real, change);
+            permissions.access = with_real_entries(permissions.access, &shown.access, &real.access, &change.access);
+            permissions.default =
+                with_real_entries(permissions.default, &shown.default, &real.default, &change.default);
         }
         Ok(AccessChange::SetPermissions(path.to_string(), resolved.mounted.id, permissions))
     }
@@ -215,43 +225,36 @@ impl Access {
     }
 }
 
-/// Adds the ACL entries that other programs have set on the file in a folder. They are missing from `shown`, and
-/// would be lost when the `edited` permissions are written to the file.
-fn with_real_entries(edited: Permissions, shown: &Permissions, real: &Permissions, change: &AclChange) -> Permissions {
-    let merge = |edited: Acl, shown: &Acl, real: &Acl, edit: &AclEdit| {
-        let is_untouched = edit == &AclEdit::default();
-        if edited.0.is_empty() {
-            return if is_untouched { real.clone() } else { edited };
-        }
-        let real_mask = real.get(&AclTag::Mask).filter(|_| !edit.strip || !edit.set.is_empty());
-        let Some(real_mask) = real_mask else { return edited };
-        let is_hidden = |entry: &&AclEntry| {
-            matches!(entry.tag, AclTag::User(_) | AclTag::Group(_))
-                && edited.get(&entry.tag).or(shown.get(&entry.tag)).is_none()
-                && !edit.remove.contains(&entry.tag)
-        };
-        let mut entries = Vec::from_iter(real.0.iter().filter(is_hidden).cloned());
-        if entries.is_empty() {
-            return edited;
-        }
-        entries.iter_mut().for_each(|entry| entry.rights &= real_mask);
-        let mode = edited.mode();
-        for mut entry in edited.0.into_iter().filter(|entry| entry.tag != AclTag::Mask) {
-            // The mode has shown the real mask in the place of the group's rights.
-            if entry.tag == AclTag::OwningGroup && entry.rights == real_mask {
-                entry.rights &= real.get(&AclTag::OwningGroup).unwrap_or(0);
-            }
-            entries.push(entry);
-        }
-        entries.push(AclEntry { tag: AclTag::Mask, rights: 0 });
-        entries.sort_by(|one, other| one.tag.cmp(&other.tag));
-        Acl(entries).with_mode(mode)
-    };
-    Permissions {
-        access: merge(edited.access, &shown.access, &real.access, &change.access),
-        default: merge(edited.default, &shown.default, &real.default, &change.default),
-        ..edited
+/// Adds the ACL entries that other programs have set on the file in its under-store. They are missing from `shown`, and
+/// would be lost when the `edited` ACL is written to the file.
+fn with_real_entries(edited: Acl, shown: &Acl, real: &Acl, edit: &AclEdit) -> Acl {
+    let is_untouched = edit == &AclEdit::default();
+    if edited.0.is_empty() {
+        return if is_untouched { real.clone() } else { edited };
     }
+    let real_mask = real.get(&AclTag::Mask).filter(|_| !edit.strip || !edit.set.is_empty());
+    let Some(real_mask) = real_mask else { return edited };
+    let is_hidden = |entry: &&AclEntry| {
+        matches!(entry.tag, AclTag::User(_) | AclTag::Group(_))
+            && edited.get(&entry.tag).or(shown.get(&entry.tag)).is_none()
+            && !edit.remove.contains(&entry.tag)
+    };
+    let mut entries = Vec::from_iter(real.0.iter().filter(is_hidden).cloned());
+    if entries.is_empty() {
+        return edited;
+    }
+    entries.iter_mut().for_each(|entry| entry.rights &= real_mask);
+    let mode = edited.mode();
+    for mut entry in edited.0.into_iter().filter(|entry| entry.tag != AclTag::Mask) {
+        // The mode has shown the real mask in the place of the group's rights.
+        if entry.tag == AclTag::OwningGroup && entry.rights == real_mask {
+            entry.rights &= real.get(&AclTag::OwningGroup).unwrap_or(0);
+        }
+        entries.push(entry);
+    }
+    entries.push(AclEntry { tag: AclTag::Mask, rights: 0 });
+    entries.sort_by(|one, other| one.tag.cmp(&other.tag));
+    Acl(entries).with_mode(mode)
 }
 
 fn is_built_in(user: &str) -> bool {

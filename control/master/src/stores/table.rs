@@ -7,6 +7,7 @@
 //! Stores are opened without a lock and on a blocking thread: they read files, such as certificates, that may lie on a
 //! server that is unreachable.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -397,15 +398,26 @@ impl Mounted {
         self.set_open(Arc::clone(store));
     }
 
+    /// Lets the rights of this mount count in other mounts, even if its check fails or its options are refused, as after
+    /// the loss of the store key. Opening a store sends no request, and the store without options is only asked its place.
+    async fn locate_unchecked(&self, opened: Option<&Arc<dyn UnderStore>>) {
+        let without_options = StoreSpec { options: BTreeMap::new(), ..self.spec.clone() };
+        let store = match opened {
+            Some(store) => Some(Arc::clone(store)),
+            None => open(self.under_stores, &without_options, None).await.ok(),
+        };
+        if let Some(place) = store.as_ref().and_then(|store| store.place()) {
+            self.overlaps.locate(self.id, &Location::Remote(place.to_owned()));
+        }
+    }
+
     async fn open_and_check(&self) -> Result<OpenStore, Failure> {
         let store = match self.unchecked_store.get() {
             Some(store) => store,
             None => {
-                let opened = open(self.under_stores, &self.spec, self.previous_traffic.clone()).await?;
-                // Its rights count in other mounts even if its check fails.
-                if let Some(place) = opened.place() {
-                    self.overlaps.locate(self.id, &Location::Remote(place.to_owned()));
-                }
+                let opened = open(self.under_stores, &self.spec, self.previous_traffic.clone()).await;
+                self.locate_unchecked(opened.as_ref().ok()).await;
+                let opened = opened?;
                 self.unchecked_store.get_or_init(|| opened)
             }
         };

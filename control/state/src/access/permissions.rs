@@ -78,7 +78,7 @@ pub(crate) struct InForce<'a> {
     folder: Option<Arc<Permissions>>,
     /// The result of [`Rights::mode_to_show`], which replaces the mode of `source`.
     shown: Option<u32>,
-    /// The ACL that the file has in its folder, which can only take rights away.
+    /// The ACL that the file has in its under-store, which can only take rights away.
     real_acl: Option<Arc<Acl>>,
 }
 
@@ -197,11 +197,7 @@ impl<'a> InForce<'a> {
         let missing = [4, 2, 1].into_iter().filter(|right| wanted & right != 0 && !self.allows(user, *right)).sum();
         let name = &user.name;
         let rights = rights_text(if missing == 0 { wanted } else { missing }).replace('-', "");
-        let also = if self.real_acl.is_some() { ", and the ACL that it has in its folder" } else { "" };
-        Err(denied(format!(
-            "{name} lacks the right {rights} on {path}: see `citius getfacl {}`{also}",
-            shell_operand(&path)
-        )))
+        Err(denied(format!("{name} lacks the right {rights} on {path}: see `citius getfacl {}`", shell_operand(&path))))
     }
 }
 

@@ -21,7 +21,7 @@ pub trait Stores {
     /// Returns the mode of a path in a folder, HDFS or SFTP.
     fn real_mode(&self, mount: MountId, store_path: &str) -> RealMode;
 
-    /// Returns the extended access ACL of a path in a folder. One that has not been read allows nothing.
+    /// Returns the extended access ACL of a path in a folder or in HDFS. One that has not been read allows nothing.
     fn real_acl(&self, mount: MountId, store_path: &str) -> Option<Arc<Acl>>;
 
     /// Whether another mount shows any of this mount's files.

@@ -66,8 +66,8 @@ pub use bucket::{
 pub use budget::{Budget, Reservation, SHARE_BYTES_MIN, UploadShare};
 pub use catalog::Catalog;
 pub use citius_wire::{
-    AttributeChange, Attributes, LABEL_PROPERTY, Label, POSIX_PROPERTIES, SUCCESS_MARKER, Secret, Status,
-    TAG_COUNT_PROPERTY as TAG_COUNT, read_key_list, read_settings, shell_word, store_location,
+    Acl, AclEntry, AclTag, AttributeChange, Attributes, LABEL_PROPERTY, Label, POSIX_PROPERTIES, SUCCESS_MARKER,
+    Secret, Status, TAG_COUNT_PROPERTY as TAG_COUNT, read_key_list, read_settings, shell_word, store_location,
 };
 pub use diagnose::{Ability, Diagnosis, Evidence, Outcome, Probe, Step, declared, diagnose, diagnose_open};
 pub use disk_claim::DiskClaim;

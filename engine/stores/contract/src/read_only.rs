@@ -109,6 +109,14 @@ impl UnderStore for ReadOnly {
         self.inner.extended_attributes(path).await
     }
 
+    fn has_server_acls(&self) -> bool {
+        self.inner.has_server_acls()
+    }
+
+    async fn server_acl(&self, path: &StorePath) -> Result<Option<crate::Acl>> {
+        self.inner.server_acl(path).await
+    }
+
     async fn link_target(&self, path: &StorePath) -> Result<Option<String>> {
         self.inner.link_target(path).await
     }

@@ -17,7 +17,7 @@ use std::{fmt, ops::Range, os::fd::OwnedFd, path::PathBuf, sync::Arc, time::Dura
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use citius_wire::{AttributeChange, OwnAttributes};
+use citius_wire::{Acl, AttributeChange, OwnAttributes};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 
@@ -384,7 +384,7 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
 
     /// Names the bucket or server, followed by the path of the mounted directory in it, without a final slash. Mounts of
     /// the same files give the same place, whatever their scheme, user and keys. `None` for a folder, which is known by
-    /// its inode, and for a store whose files depend on more than a place.
+    /// its inode.
     fn place(&self) -> Option<&str> {
         None
     }
@@ -504,6 +504,17 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
     async fn extended_attributes(&self, path: &StorePath) -> Result<Vec<(String, Vec<u8>)>> {
         let _ = path;
         Ok(Vec::new())
+    }
+
+    /// Whether [`Self::server_acl`] can find anything. The ACLs of a folder are read from its files instead.
+    fn has_server_acls(&self) -> bool {
+        false
+    }
+
+    /// The access ACL that the store's server has for a path; `None` if the mode says it all.
+    async fn server_acl(&self, path: &StorePath) -> Result<Option<Acl>> {
+        let _ = path;
+        Ok(None)
     }
 
     /// The target of a symbolic link; `None` if the path is not a link.

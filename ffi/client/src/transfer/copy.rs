@@ -122,15 +122,23 @@ impl AsyncClient {
 
     /// Returns the permissions of `from` for use in [`WriteTerms::sources`], which keeps a copy from being readable by
     /// more users than the original. The result is empty if everybody may read the file. The master is asked only if
-    /// the file has an ACL.
+    /// the file has an ACL, or may have one in its file system.
     ///
     /// # Errors
     /// As [`AsyncClient::permissions`].
     pub async fn sources_of_copy(&self, from: &AsyncFile) -> Result<Vec<Permissions>, Error> {
         let info = &from.0.current().info;
-        let permissions = match info.attributes.as_deref().cloned() {
-            _ if info.has_acl => self.permissions(from.path().as_str()).await?,
-            Some(Attributes { owner, group, mode: Some(mode), .. }) => {
+        let asked = match info.has_acl || !from.is_in_bucket() {
+            true => match self.permissions(from.path().as_str()).await {
+                // The file has been renamed or deleted since it was opened.
+                Err(error) if error.status() == Status::NotFound && !info.has_acl => None,
+                asked => Some(asked?),
+            },
+            false => None,
+        };
+        let permissions = match (asked, info.attributes.as_deref().cloned()) {
+            (Some(asked), _) => asked,
+            (None, Some(Attributes { owner, group, mode: Some(mode), .. })) => {
                 Permissions { owner, group, access: Acl::of_mode(mode), ..Permissions::closed() }
             }
             _ => return Ok(Vec::new()),

@@ -63,7 +63,7 @@ pub(crate) fn open(spec: &MountSpec) -> Result<Tree> {
     let endpoint = format!("hdfs://{authority}");
     let place = format!("hdfs:{}{root}", authority.to_ascii_lowercase().trim_end_matches(":8020"));
     let hdfs = Hdfs { client, fail_fast, endpoint, root, options, dir_mode: 0o755 };
-    Ok(Tree::new(shown, Some(place), rules, Box::new(hdfs)))
+    Ok(Tree::new(shown, &place, rules, Box::new(hdfs)))
 }
 
 /// The name node or name service, and the folder as an absolute path without a trailing slash.

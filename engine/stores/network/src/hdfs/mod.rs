@@ -26,13 +26,14 @@ use bytes::Bytes;
 use futures::StreamExt;
 use hdfs_native::{
     Client, HdfsError, WriteOptions,
+    acl::{AclEntryScope, AclEntryType, AclStatus},
     client::FileStatus,
     file::{FileReader, FileWriter},
 };
 
 pub(crate) use self::connect::{ALIASES, open, translate};
 use crate::tree::{ADVICE_UNREACHABLE, Chunks, Listing, Node, NodeKind, Protocol, ReadRange, Rules, Sink};
-use citius_understore::{ConditionalWrite, Error, Result, Source};
+use citius_understore::{Acl, AclEntry, AclTag, ConditionalWrite, Error, Result, Source};
 
 const MILLISECOND_NS: i64 = 1_000_000;
 /// Attempts to recover the lease of a file, and the pause after each. Data nodes learn of a recovery from their next
@@ -206,6 +207,39 @@ impl Protocol for Hdfs {
         let set = self.client.set_permission(&self.remote_path(path), mode).await;
         set.map_err(|error| self.convert_error(path, error))
     }
+
+    fn has_acls(&self) -> bool {
+        true
+    }
+
+    async fn acl(&self, path: &str) -> Result<Option<Acl>> {
+        match self.client.get_acl_status(&self.remote_path(path)).await {
+            Ok(status) => Ok(to_acl(status)),
+            // The cluster has turned ACLs off.
+            Err(HdfsError::RPCError(class, _)) if class.ends_with(".AclException") => Ok(None),
+            Err(error) => Err(self.convert_error(path, error)),
+        }
+    }
+}
+
+/// The name node lists only the entries that the mode lacks. The mode has the owner's, the mask and that of others.
+fn to_acl(status: AclStatus) -> Option<Acl> {
+    let access = status.entries.into_iter().filter(|entry| entry.scope == AclEntryScope::Access);
+    let mut entries = Vec::from_iter(access.filter_map(|entry| {
+        let tag = match (entry.r#type, entry.name) {
+            (AclEntryType::User, Some(name)) => AclTag::User(name),
+            (AclEntryType::Group, Some(name)) => AclTag::Group(name),
+            (AclEntryType::Group, None) => AclTag::OwningGroup,
+            _ => return None,
+        };
+        Some(AclEntry { tag, rights: entry.permissions as u8 })
+    }));
+    if entries.is_empty() {
+        return None;
+    }
+    entries.push(AclEntry { tag: AclTag::Mask, rights: 0 });
+    entries.sort_by(|one, other| one.tag.cmp(&other.tag));
+    Some(Acl(entries).with_mode(status.permission.into()))
 }
 
 impl Hdfs {

@@ -70,7 +70,7 @@ pub(crate) fn open(spec: &MountSpec) -> Result<Tree> {
         spec.options.iter().filter(|(name, value)| !is_shown(name) && value.expose().len() >= REMOVED_SECRET_BYTES_MIN);
     let secrets: Vec<Secret> = secrets.map(|(_, value)| value.clone()).collect();
     let dal = OpenDal { operator, listing: service.listing, endpoint: shown.clone(), root, secrets: secrets.into() };
-    Ok(Tree::new(shown, None, rules, Box::new(dal)))
+    Ok(Tree::new(shown.clone(), &shown, rules, Box::new(dal)))
 }
 
 fn invalid(shown: &str, option: &str, reason: impl Into<String>) -> Error {

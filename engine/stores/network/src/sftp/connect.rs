@@ -69,7 +69,7 @@ pub(crate) fn open(spec: &MountSpec) -> Result<Tree> {
         connect_timeout,
         request_timeout,
     };
-    Ok(Tree::new(shown, Some(place), rules, Box::new(Sftp::new(target, root))))
+    Ok(Tree::new(shown, &place, rules, Box::new(Sftp::new(target, root))))
 }
 
 /// The parts of a URI.

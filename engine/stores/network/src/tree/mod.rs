@@ -39,9 +39,9 @@ use self::{
     version::{has_distinct_version, to_stat, version_in},
 };
 use citius_understore::{
-    AttributeChange, Capabilities, Condition, ConditionalWrite, Depth, Error, FileId, KeptAttributes, OrphanedWrite,
-    PATH_BYTES_MAX, Pages, ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath, SweepReport, Traffic,
-    TrafficSettings, UnderStore, VersionToken,
+    Acl, AttributeChange, Capabilities, Condition, ConditionalWrite, Depth, Error, FileId, KeptAttributes,
+    OrphanedWrite, PATH_BYTES_MAX, Pages, ReadSink, Result, Settled, Staged, StagedRecord, Stat, StorePath,
+    SweepReport, Traffic, TrafficSettings, UnderStore, VersionToken,
 };
 
 /// Time limit of a mount check.
@@ -61,7 +61,7 @@ struct Inner {
     /// Without secrets.
     uri: String,
     /// See [`UnderStore::place`].
-    place: Option<String>,
+    place: String,
     traffic: Traffic,
     protocol: Box<dyn Protocol>,
 }
@@ -77,8 +77,8 @@ impl fmt::Debug for Inner {
 
 impl Tree {
     /// An under-store over a protocol, with the traffic settings of its mount.
-    pub fn new(uri: String, place: Option<String>, rules: TrafficSettings, protocol: Box<dyn Protocol>) -> Self {
-        let place = place.map(|place| place.trim_end_matches('/').to_owned());
+    pub fn new(uri: String, place: &str, rules: TrafficSettings, protocol: Box<dyn Protocol>) -> Self {
+        let place = place.trim_end_matches('/').to_owned();
         Self { inner: Arc::new(Inner { uri, place, traffic: Traffic::new(rules), protocol }) }
     }
 }
@@ -277,7 +277,7 @@ impl Inner {
 #[async_trait]
 impl UnderStore for Tree {
     fn place(&self) -> Option<&str> {
-        self.inner.place.as_deref()
+        Some(&self.inner.place)
     }
 
     fn uri(&self) -> &str {
@@ -356,6 +356,15 @@ impl UnderStore for Tree {
 
     fn kept_attributes(&self) -> KeptAttributes {
         if self.inner.protocol.has_modes() { KeptAttributes::Modes } else { KeptAttributes::Nothing }
+    }
+
+    fn has_server_acls(&self) -> bool {
+        self.inner.protocol.has_acls()
+    }
+
+    async fn server_acl(&self, path: &StorePath) -> Result<Option<Acl>> {
+        let path = self.inner.user_path(path)?;
+        self.inner.call(LOOKUP, path, || self.inner.protocol.acl(path)).await
     }
 
     async fn set_attributes(&self, path: &StorePath, change: &AttributeChange) -> Result<()> {

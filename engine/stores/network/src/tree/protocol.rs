@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-use citius_understore::{COPY, ConditionalWrite, Error, Result};
+use citius_understore::{Acl, COPY, ConditionalWrite, Error, Result};
 
 /// The type of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -190,5 +190,16 @@ pub trait Protocol: Send + Sync {
     async fn set_mode(&self, path: &str, mode: u32) -> Result<()> {
         let _ = (path, mode);
         Ok(())
+    }
+
+    /// Whether its nodes can have ACLs.
+    fn has_acls(&self) -> bool {
+        false
+    }
+
+    /// The access ACL of a node; `None` if the mode says it all.
+    async fn acl(&self, path: &str) -> Result<Option<Acl>> {
+        let _ = path;
+        Ok(None)
     }
 }

@@ -74,7 +74,7 @@ impl Fake {
     }
 
     fn tree_with(&self, settings: TrafficSettings) -> Tree {
-        Tree::new("fake://".to_owned(), None, settings, Box::new(self.clone()))
+        Tree::new("fake://".to_owned(), "fake:", settings, Box::new(self.clone()))
     }
 
     /// Executes a call, or loses it or its answer.
@@ -565,7 +565,7 @@ async fn check_reports_the_error_of_its_last_attempt() {
     fake.is_down.store(true, Ordering::Relaxed);
     for retry_timeout in [Duration::from_secs(60), Duration::from_secs(1)] {
         let rules = TrafficSettings { retries_max: 100, retry_timeout, ..TrafficSettings::default() };
-        let tree = Tree::new("fake://".to_owned(), None, rules, Box::new(fake.clone()));
+        let tree = Tree::new("fake://".to_owned(), "fake:", rules, Box::new(fake.clone()));
         let error = tree.check().await.unwrap_err();
         assert!(matches!(&error, Error::Unreachable { reason, .. } if reason == "the call was lost"), "{error:?}");
     }

@@ -63,12 +63,8 @@ pub(crate) fn open(spec: &MountSpec) -> Result<Tree> {
     };
     let plain = if is_dav { None } else { Some(build(true)?) };
     let webdav = Webdav::new(build(false)?, plain);
-    Ok(Tree::new(
-        shown,
-        Some(format!("{}{}", base.origin().ascii_serialization(), base.path())),
-        rules,
-        Box::new(webdav),
-    ))
+    let place = format!("{}{}", base.origin().ascii_serialization(), base.path());
+    Ok(Tree::new(shown, &place, rules, Box::new(webdav)))
 }
 
 /// The URL of the folder, and whether the scheme states that it is WebDAV. The URI is percent-encoded as in browsers:
