@@ -7,6 +7,7 @@ use crate::calls::slice_of;
 use crate::client::{Client, create_options};
 use crate::connection::Connection;
 use crate::file_info::FileInfo;
+use citius_client::raw::wire::store_location;
 use citius_client::{
     AsyncClient, CALLS_IN_FLIGHT_MAX, CreateOptions, Error, Status, change_in_parallel, in_parallel, wait,
 };
@@ -15,6 +16,7 @@ use pyo3::exceptions::{PyOSError, PyStopIteration};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use std::cell::Cell;
+use std::path::Path;
 use std::sync::Arc;
 
 /// The most bytes that a download reads at a time.
@@ -41,6 +43,22 @@ impl Bulk {
         let found = call(py, || Ok(Vec::from_iter(client.stat_all(&paths))))?;
         let infos = found.into_iter().map(|(_, info)| info.map(|info| FileInfo::new(info.path.clone(), &info)));
         to_python(py, infos.map(|info| info.map_err(|error| exception(&error))))
+    }
+
+    /// Where each path is stored, by the URI of its mount. Stores on different servers can give the same answer.
+    fn locate(&self, py: Python<'_>, paths: Vec<String>) -> PyResult<Vec<String>> {
+        let client = self.0.client(py)?;
+        let mounts = call(py, || client.mounts())?;
+        let locate = |path: &String| {
+            let within =
+                mounts.iter().filter_map(|mount| Some((Path::new(path).strip_prefix(&mount.path).ok()?, mount)));
+            let nearest = within.max_by_key(|(_, mount)| mount.path.len());
+            let stored = nearest.map(|(rest, mount)| {
+                format!("{}/{}", store_location(&mount.uri).trim_end_matches('/'), rest.display())
+            });
+            stored.as_deref().unwrap_or(path).trim_end_matches('/').to_owned()
+        };
+        Ok(paths.iter().map(locate).collect())
     }
 
     /// Reads slices of files. With `stops`, no read begins after a failure.

@@ -147,6 +147,19 @@ def test_another_way_to_the_sources_is_refused(fs, ways, method, source, target)
     assert (files(fs, ways["mount"]), sorted(os.listdir(ways["local"]))) == ("a b", ["a", "b"])
 
 
+def test_a_second_mount_is_found_although_its_metadata_differs(fs, ways, monkeypatch):
+    # As in a bucket, where only the mount that wrote a file knows the time of its close.
+    monkeypatch.setattr("citius.overlap._looks", lambda fs, path: path)
+    monkeypatch.setattr("citius.overlap._looks_of_all", lambda fs, paths: paths)
+    create(fs, ways["mount"], "a b")
+    source, target = ways["mount"], ways["alias"]
+    with pytest.raises(ValueError, match="a source too"):
+        fs.copy([f"{source}/a", f"{source}/b"], [f"{target}/b", f"{target}/c"])
+    with pytest.raises(ValueError, match="inside it"):
+        fs.copy(source, f"{target}/in", recursive=True)
+    assert files(fs, source) == "a b"
+
+
 def test_faithful_copy_is_not_taken_for_its_original(fs, ways):
     top = ways["mount"]
     create(fs, top, "d/a d/b")

@@ -1,19 +1,23 @@
 """Refuses a copy or move whose target is one of its own sources under another path.
 
 That can happen through a second mount, a link, or the mounted folder itself. Metadata cannot prove that two paths are
-the same directory, because an exact copy has the same names, sizes and times. So when the metadata matches, a marker is
-created in one directory and looked for in the other.
+the same directory, because an exact copy has the same names, sizes and times. Nor can the URIs of mounts, because two
+servers can have buckets of one name. So when the metadata or the URIs match, a marker is created in one directory and
+looked for in the other.
 """
 
 import errno
 import functools
+import itertools
 import os
 import posixpath
 import uuid
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 
 from fsspec.implementations.local import LocalFileSystem
 
+from citius import _citius
 from citius.bulk import checked
 from citius.selection import ancestors
 
@@ -27,13 +31,15 @@ def check(source_fs, target_fs, pairs: list[tuple[str, str]]) -> bool:
     Returns whether a step may replace an earlier source, so that the steps must run in their order.
     """
     suspects, keeps_order = defaultdict(dict), False
-    for step, others in _replaced_sources(source_fs, target_fs, pairs):
+    # Two mounts of a bucket can show different times, so the metadata does not always match.
+    places = _places(source_fs, pairs) if source_fs is target_fs and len(pairs) > 1 else {}
+    for step, others in itertools.chain(_replaced_sources(source_fs, target_fs, pairs), _same_places(pairs, places)):
         source, target = pairs[step]
         keeps_order |= others[0] < step
         for path in (pairs[other][0] for other in others if other > step):
             problem = f"{source} would replace {path}, which is a source too"
             suspects[posixpath.dirname(target)].setdefault(posixpath.dirname(path), problem)
-    for target_directory, source_directory, problem in _own_trees(source_fs, target_fs, pairs):
+    for target_directory, source_directory, problem in _own_trees(source_fs, target_fs, pairs, places):
         suspects[target_directory].setdefault(source_directory, problem)
     for directory, problems in suspects.items():
         if same := _find_same(target_fs, directory, source_fs, problems):
@@ -61,7 +67,23 @@ def _replaced_sources(source_fs, target_fs, pairs):
             yield step, same
 
 
-def _own_trees(source_fs, target_fs, pairs):
+def _places(fs, pairs: list[tuple[str, str]]) -> dict[str, str]:
+    """Says where the sources, the targets and the ancestors of the targets are stored."""
+    paths = list({path for source, target in pairs for path in (source, target, *ancestors(target))})
+    return dict(zip(paths, _citius.Bulk(fs.client).locate(paths)))
+
+
+def _same_places(pairs: list[tuple[str, str]], places: dict[str, str]) -> Iterator[tuple[int, list[int]]]:
+    """As `_replaced_sources`, for targets that are stored where a source with another path is."""
+    sources = defaultdict(list)
+    for step, (source, _) in enumerate(pairs if places else []):
+        sources[places[source]].append(step)
+    for step, (_, target) in enumerate(pairs if places else []):
+        if same := [other for other in sources[places[target]] if pairs[other][0] != target]:
+            yield step, same
+
+
+def _own_trees(source_fs, target_fs, pairs, places):
     """Yields (ancestor, source, problem) for each source directory that looks like an ancestor of its target.
 
     A directory that moves as a whole is checked by the master.
@@ -70,8 +92,9 @@ def _own_trees(source_fs, target_fs, pairs):
     directories = {posixpath.dirname(source) for source, _ in pairs}
     for source, target in [pair for pair in pairs if pair[0] in directories]:
         for above in ancestors(os.path.realpath(target) if isinstance(target_fs, LocalFileSystem) else target):
-            if looks(target_fs, above) == looks(source_fs, source) and names(target_fs, above) == names(
-                source_fs, source
+            if (places and places[above] == places[source]) or (
+                looks(target_fs, above) == looks(source_fs, source)
+                and names(target_fs, above) == names(source_fs, source)
             ):
                 yield above, source, f"{source} cannot go to {target}, which is inside it"
 
