@@ -17,7 +17,6 @@ use crate::{Violation, fallback, faults};
 
 const DIRECTORIES: u64 = 12;
 const NAMES: u64 = 8;
-const READERS: usize = 4;
 const DURATION_US: u64 = 20_000_000;
 const SECOND_US: u64 = 1_000_000;
 /// Ages are whole milliseconds, and two are added up.
@@ -39,8 +38,9 @@ pub(crate) async fn run() {
     }
     sleep_ms(2000..3000).await;
     let end_us = now_us() + DURATION_US;
-    let readers =
-        (0..READERS).map(|number| cluster().start(Machine::Client(number)).run(read(number % 2 == 1, end_us)));
+    // Several readers keep the master's cache fresh for each other.
+    let readers = (0..choose(&[1, 1, 2, 4]))
+        .map(|number| cluster().start(Machine::Client(number)).run(read(number % 2 == 1, end_us)));
     join3(join_all(readers), write(end_us), lose_masters()).await;
 }
 
@@ -79,6 +79,8 @@ async fn read(asks_store: bool, end_us: u64) {
     let mut program = Config::default();
     program.consistency.asks_store = asks_store;
     let Client(client) = Client::connect_as(program, LONG_TIMEOUT).await;
+    // A client learns of the workers, which answer in fallback, with its first read.
+    drop(client.read_file("/table/0/kept").await);
     let mut reader = Reader { client, asks_store, scan_began_us: None, seen_us: 0 };
     while now_us() < end_us {
         // A failed call is no answer.
@@ -116,9 +118,12 @@ impl Reader {
 
     /// Goes through the table once or several times.
     async fn scan(&mut self) -> Result<(), Error> {
-        let (lists, step, pause_ms) = (chance(50), choose(&[1, 5]), choose(&[1, 10, 50]));
+        let (lists, step, pause_ms) = (chance(50), choose(&[1, 5]), choose(&[1, 50, 200]));
         self.scan_began_us = Some(now_us());
-        for directory in (0..DIRECTORIES * random(1..4)).map(|count| count * step % DIRECTORIES) {
+        for count in 0..DIRECTORIES * random(1..4) {
+            let directory = count * step % DIRECTORIES;
+            // A quick start makes the master list ahead, and the rest of the scan uses those listings as they age.
+            let pause_ms = if count < DIRECTORIES / 2 { 1 } else { pause_ms };
             if lists {
                 self.list(directory).await?;
             }

@@ -219,8 +219,9 @@ fn the_rights_of_a_mount_that_cannot_be_opened_still_count_in_a_second_mount() {
     team.local.kill();
     fs::remove_file(authority).unwrap();
     team.local.restart();
+    team.admin = team.local.client();
     crate::support::poll("the mount is degraded", || {
-        let warnings = team.local.client().cluster().unwrap().warnings.concat();
+        let warnings = team.admin.cluster().unwrap().warnings.concat();
         warnings.contains("ca_certificate_file").then_some(()).ok_or(warnings)
     });
     let eve = team.client("eve");
