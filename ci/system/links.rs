@@ -119,6 +119,24 @@ fn no_change_takes_a_link_for_a_file() {
 }
 
 #[test]
+fn a_link_does_not_replace_its_target() {
+    let bucket = Prefix::new("links/onto-target");
+    let (local, client) = start_with_tree(&bucket);
+    let out = tempfile::tempdir().unwrap();
+    put(out.path().join("blob"), b"weights");
+    let download = format!("file:{}/blob", out.path().display());
+    for (command, to) in [("cp", "/data/tree/blob"), ("mv", "/data/tree/blob"), ("cp", &download)] {
+        for from in ["/data/tree/model", "/data/tree/chain"] {
+            let output = local.try_run(&[command, "-f", from, to]);
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && error.contains("may be its target"), "{command} {from} {to}: {error}");
+        }
+    }
+    assert_eq!(client.read_file("/data/tree/chain").unwrap(), b"weights");
+    assert_eq!(fs::read(out.path().join("blob")).unwrap(), b"weights");
+}
+
+#[test]
 fn copies_and_moves_keep_links() {
     let bucket = Prefix::new("links/copy");
     let (local, client) = start_with_tree(&bucket);

@@ -43,8 +43,9 @@ fn floods_are_counted_but_not_logged_and_fast_operations_are_neither() {
     const DIRECTORIES: u64 = 100;
     let run = |threshold| {
         let local = Process::local(&["--slow-threshold", threshold]);
-        let paths: Vec<_> = (0..DIRECTORIES).map(|number| format!("/{number}")).collect();
-        assert!(local.command(&["mkdir"]).args(paths).status().unwrap().success());
+        // The command would send them in a batch, which is one operation.
+        let client = local.client();
+        (0..DIRECTORIES).for_each(|number| client.mkdir(&format!("/{number}"), false).unwrap());
         (lines(&local, "mkdir").len() as u64, count(&local))
     };
     let (logged, counted) = run("0");

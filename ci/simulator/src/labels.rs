@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use citius_client::{AsyncClient, Attributes, Config, CreateOptions, Endpoint, Error};
 use citius_understore::ATTRIBUTES_TREE;
-use citius_wire::{SYMLINK_MODE, Token, User, UserRole, WriteType};
+use citius_wire::{MOUNT_INTERFACE, SYMLINK_MODE, Token, User, UserRole, WriteType};
 use futures::future::{join_all, select};
 
 use crate::client::Client;
@@ -41,7 +41,8 @@ pub(crate) async fn run() {
     other_cluster::start().await;
     let mut number = 0;
     for master in [Machine::Master(0), Machine::OtherMaster] {
-        let administrator = connect(master, TOKEN, LONG_TIMEOUT).await;
+        let administrator =
+            Client::connect_to(|| Endpoint::new(master.address(), TOKEN), Config::default(), LONG_TIMEOUT).await.0;
         for directory in ["/d", "/p"] {
             administrator.mkdir(directory, true).await.expect("no fault has begun");
             administrator.set_attributes(directory, Attributes::of_mode(Some(0o777))).await.expect("it exists");
@@ -68,10 +69,6 @@ pub(crate) async fn run() {
     sleep_ms(AFTERMATH_MS..AFTERMATH_MS + 1).await;
 }
 
-async fn connect(master: Machine, token: Token, timeout: Duration) -> AsyncClient {
-    Client::connect_to(|| Endpoint::new(master.address(), token.clone()), Config::default(), timeout).await.0
-}
-
 fn crash_first_cluster() {
     [Machine::Master(0), Machine::Worker(0)].into_iter().for_each(|machine| cluster().crash(machine));
 }
@@ -90,7 +87,13 @@ enum Role {
 
 impl Role {
     async fn play(self, master: Machine, token: Token) {
-        let client = connect(master, token, TIMEOUT).await;
+        // Only a POSIX mount lets links and files replace each other.
+        let mut program = Config::default();
+        if self == Self::Writer {
+            program.interface = MOUNT_INTERFACE;
+        }
+        let Client(client) =
+            Client::connect_to(|| Endpoint::new(master.address(), token.clone()), program, TIMEOUT).await;
         loop {
             // Any call may fail.
             if self == Self::Writer {

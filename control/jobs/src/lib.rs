@@ -7,7 +7,6 @@
 //! | `share` | lists the files of a task, and leaves the rest of the job to the next |
 //! | `cache` | load, free, persist, and the end of TTLs |
 //! | `shortfall` | records how much of a load has stayed in the cache |
-//! | `modes` | the modes of copies |
 //! | `transfer` | copy and move |
 //!
 //! A task can be repeated after any of its steps, so each step is idempotent. docs/jobs.md says what users may rely on.
@@ -15,7 +14,6 @@
 mod attempt;
 mod cache;
 mod executor;
-mod modes;
 mod share;
 mod shortfall;
 mod transfer;
@@ -23,6 +21,5 @@ mod transfer;
 pub use attempt::Attempt;
 pub use cache::pinned_by;
 pub use executor::{Executor, ExecutorConfig, Handler};
-pub use modes::{closed_mode, copy_directory, mode_of_copy};
 pub use shortfall::is_shortfall;
 pub use transfer::{read_chunks, settings_below, with_buffer};

@@ -6,8 +6,8 @@
 //! Success markers are left to a final task, which begins when all others have ended, and walks the sources again.
 
 use crate::attempt::Attempt;
-use crate::modes::{closed_mode, copy_listed_directory};
 use crate::share::{self, Entry};
+use citius_client::closed_mode;
 use citius_client::{
     Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, Expected, File, FileKey, Status,
     Time, WriteType, is_link, none_if_missing,
@@ -163,7 +163,7 @@ fn properties_warning(attempt: &Attempt) -> Result<Option<String>, Error> {
 
 fn create_directory(attempt: &Attempt, dir: &Entry) -> Result<(), Error> {
     let to = target_of(attempt, dir.root, &dir.path);
-    copy_listed_directory(&attempt.client, dir, &to).map_err(|cause| match cause.status() {
+    attempt.client.copy_directory(&dir.path, &to).map_err(|cause| match cause.status() {
         Status::AlreadyExists => {
             Error::new(cause.status(), format!("cannot replace the file {to} by a directory: delete it first"))
         }

@@ -92,6 +92,7 @@ pub use read::links::is_link;
 pub use stats::ClientStats;
 pub use transfer::copy::CopyTarget;
 pub use transfer::loader::LoadScope;
+pub use transfer::modes::closed_mode;
 pub use transfer::parallel::{CALLS_IN_FLIGHT_MAX, change_in_parallel, in_parallel};
 pub use transfer::persist::Uploads;
 pub use transfer::residency::{Cached, EvictionMark};

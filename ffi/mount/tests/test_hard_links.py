@@ -81,6 +81,31 @@ def test_a_descriptor_from_before_the_link_fails_to_publish(here: Mount, there: 
 
 
 @pytest.mark.parametrize("mode", ["wb", "ab"])
+def test_a_descriptor_from_before_a_link_on_the_same_mount_fails_to_write(here: Mount, mode: str) -> None:
+    """Shells ignore the error of a close."""
+    with open(here / "a", mode, buffering=0) as file:
+        file.write(b"one")
+        os.link(here / "a", here / "b")
+        for change in lambda: file.write(b" lost"), lambda: file.truncate(1):
+            with raises(errno.EOPNOTSUPP):
+                change()
+        assert shell("cat a b; rm b", here.path) == "oneone"
+        file.write(b" two")
+    assert (here / "a").read_text() == "one two"
+
+
+@pytest.mark.parametrize("store", ["s3"])
+def test_a_second_mount_of_the_bucket_cuts_no_link(cluster: Citius, bucket: Any, directory: str, here: Mount) -> None:
+    shell("printf one >a; ln a b", here.path)
+    cluster.mount("/same", bucket.direct)
+    try:
+        with pytest.raises(OSError, match="hard link"):
+            citius.connect().open(f"/same/{directory.removeprefix('/s3/')}/a", "ab")
+    finally:
+        cluster.run("mount", "rm", "/same")
+
+
+@pytest.mark.parametrize("mode", ["wb", "ab"])
 def test_a_writer_goes_on_with_the_name_that_is_left(here: Mount, stored: Stored, mode: str) -> None:
     """Programs create a log in this way, so that it never lacks its header."""
     with open(here / "new", mode, buffering=0) as file:

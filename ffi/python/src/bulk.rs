@@ -9,7 +9,7 @@ use crate::connection::Connection;
 use crate::file_info::FileInfo;
 use citius_client::raw::wire::store_location;
 use citius_client::{
-    AsyncClient, CALLS_IN_FLIGHT_MAX, CreateOptions, Error, Status, change_in_parallel, in_parallel, wait,
+    AsyncClient, Attributes, CALLS_IN_FLIGHT_MAX, CreateOptions, Error, Status, change_in_parallel, in_parallel, wait,
 };
 use pyo3::IntoPyObjectExt as _;
 use pyo3::exceptions::{PyOSError, PyStopIteration};
@@ -80,6 +80,34 @@ impl Bulk {
         })
     }
 
+    /// Makes the copies of directories, until one fails.
+    fn copy_directories(&self, py: Python<'_>, pairs: Vec<(String, String)>) -> Results {
+        self.run(py, async |client| {
+            let copy = async |(from, to): &(String, String)| client.copy_directory(from, to).await;
+            change_in_parallel(&pairs, |(_, to)| [to.as_str()], Result::is_err, copy).await
+        })
+    }
+
+    /// The same for local directories, of which each is given by its mode.
+    fn upload_directories(&self, py: Python<'_>, pairs: Vec<(Option<u32>, String)>) -> Results {
+        self.run(py, async |client| {
+            let copy = async |(mode, to): &(Option<u32>, String)| client.copy_local_directory(*mode, to).await;
+            change_in_parallel(&pairs, |(_, to)| [to.as_str()], Result::is_err, copy).await
+        })
+    }
+
+    /// The mode for the copy at `to` of a local file with the mode `source`, or `None` for the default.
+    fn mode_of_upload(&self, py: Python<'_>, source: Option<u32>, to: &str) -> PyResult<Option<u32>> {
+        let client = self.0.client(py)?;
+        call(py, || client.mode_of_copy(source, to))
+    }
+
+    /// The mode for a local copy of a file with the mode `source`, or `None` for the default.
+    #[staticmethod]
+    fn mode_of_download(source: Option<u32>) -> Option<u32> {
+        citius_client::closed_mode(source)
+    }
+
     /// Deletes paths, until one fails.
     fn delete(&self, py: Python<'_>, paths: Vec<String>, recursive: bool) -> Results {
         self.run(py, async |client| {
@@ -108,18 +136,20 @@ impl Bulk {
         })
     }
 
-    /// Writes files, until one fails. Each has a generator that yields its chunks and then an empty one. The generator
-    /// is resumed once more when the file is published.
+    /// Writes files, until one fails. Each has the mode of its source, and a generator that yields its chunks and then an
+    /// empty one. The generator is resumed once more when the file is published.
     fn upload(
         &self,
         py: Python<'_>,
-        files: Vec<(String, Py<PyAny>)>,
+        files: Vec<((String, Option<u32>), Py<PyAny>)>,
         files_max: usize,
         overwrite: bool,
         write_type: Option<&str>,
     ) -> Results {
         let options = create_options(overwrite, write_type)?;
-        self.transfer(py, &files, files_max, async |client, path, source| upload(client, path, options, source).await)
+        self.transfer(py, &files, files_max, async |client, (path, mode), source| {
+            upload(client, path, *mode, options, source).await
+        })
     }
 
     /// Reads files, until one fails. Each has a generator that yields a guess of the length. It is sent the length, the
@@ -140,18 +170,18 @@ impl Bulk {
         to_python(py, results.into_iter().map(|result| result.map_err(|error| exception(&error))))
     }
 
-    fn transfer(
+    fn transfer<F: Sync>(
         &self,
         py: Python<'_>,
-        files: &[(String, Py<PyAny>)],
+        files: &[(F, Py<PyAny>)],
         files_max: usize,
-        transfer: impl AsyncFn(&AsyncClient, &str, &LocalSide<'_>) -> PyResult<()> + Sync,
+        transfer: impl AsyncFn(&AsyncClient, &F, &LocalSide<'_>) -> PyResult<()> + Sync,
     ) -> Results {
         let client = self.0.client(py)?;
         let results = call(py, || {
             let interruption = Cell::new(None);
-            let run = async |(path, generator): &(String, Py<PyAny>)| {
-                transfer(client.as_async(), path, &LocalSide { generator, interruption: &interruption }).await
+            let run = async |(file, generator): &(F, Py<PyAny>)| {
+                transfer(client.as_async(), file, &LocalSide { generator, interruption: &interruption }).await
             };
             wait(in_parallel(files, files_max, Result::is_err, run))
                 .map(|results| interruption.take().map_or(Ok(results), Err))
@@ -196,11 +226,18 @@ impl LocalSide<'_> {
     }
 }
 
-async fn upload(client: &AsyncClient, path: &str, options: CreateOptions, source: &LocalSide<'_>) -> PyResult<()> {
+async fn upload(
+    client: &AsyncClient,
+    path: &str,
+    source_mode: Option<u32>,
+    options: CreateOptions,
+    source: &LocalSide<'_>,
+) -> PyResult<()> {
     let failed = |error: Error| exception(&error);
     // A source that cannot be read must leave no directories.
     let mut next = source.next_chunk()?;
-    let mut writer = client.create(path, options).await.map_err(failed)?;
+    let mode = client.mode_of_copy(source_mode, path).await.map_err(failed)?;
+    let mut writer = client.create_with(path, options, &Attributes::of_mode(mode).into()).await.map_err(failed)?;
     let appended: PyResult<()> = async {
         while let Some(chunk) = next.take() {
             writer.append(&chunk).await.map_err(failed)?;

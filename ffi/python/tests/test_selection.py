@@ -196,6 +196,31 @@ def test_a_marker_is_copied_last_and_not_after_a_failure(fs, folder, tmp_path):
     assert (tmp_path / "t/_SUCCESS").exists() and not list((tmp_path / "down").rglob("_SUCCESS"))
 
 
+@pytest.mark.parametrize("one_by_one", [False, True])
+def test_a_copy_of_what_is_private_is_private(fs, folder, tmp_path, one_by_one):
+    modes = {"t": 0o755, "t/closed": 0o700, "t/key": 0o600, "t/open": 0o644}
+    for name, mode in modes.items():
+        (tmp_path / name).mkdir() if mode & 0o100 else (tmp_path / name).write_text(name)
+        (tmp_path / name).chmod(mode)
+    (tmp_path / "down").mkdir()
+    for many, one, source, target in [
+        (fs.put, fs.put_file, tmp_path, f"{folder}/up"),
+        (fs.copy, fs.cp_file, f"{folder}/up", f"{folder}/copy"),
+        (fs.get, fs.get_file, f"{folder}/copy", tmp_path / "down"),
+    ]:
+        for name in modes if one_by_one else []:
+            one(f"{source}/{name}", f"{target}/{name}")
+        if not one_by_one:
+            many(f"{source}/t", f"{target}/t", recursive=True)
+    assert {name: (tmp_path / "down" / name).stat().st_mode & 0o777 for name in modes} == modes
+
+
+def test_the_buffer_of_a_cache_does_not_make_its_file_private(fs, folder):
+    with fsspec.open(f"simplecache::citius://{folder}/shared", "wb") as file:
+        file.write(b"for all")
+    assert fs.client.stat(f"{folder}/shared").mode in (None, 0o644)
+
+
 def test_get_onto_its_source_keeps_it(fs, ways):
     # Not through Citius, whose cache would hide a loss.
     os.makedirs(f"{ways['local']}/d")

@@ -12,9 +12,9 @@ use crate::error::CliError;
 use citius_api::cache::Progress as _;
 use citius_client::{
     Attributes, Client, CreateOptions, EntryKind, JobKind, JobSpec, MountInfo, NamespacePath, PUT_BYTES_MAX, TtlAction,
-    Walk, WriteType, is_link, none_if_missing,
+    Walk, WriteType, closed_mode, is_link, none_if_missing,
 };
-use citius_jobs::{closed_mode, mode_of_copy, read_chunks, with_buffer};
+use citius_jobs::{read_chunks, with_buffer};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write};
@@ -363,7 +363,7 @@ impl Copier<'_> {
         let mut results = Vec::new();
         let mut contents = Vec::with_capacity(files.len());
         for SmallFile { from, to, mode } in files {
-            let is_plain = matches!(mode_of_copy(self.client, mode, &to), Ok(None));
+            let is_plain = matches!(self.client.mode_of_copy(mode, &to), Ok(None));
             match fs::read(&from) {
                 Ok(content) if is_plain && content.len() <= PUT_BYTES_MAX => contents.push((to, content)),
                 // It needs a mode, or has grown since it was listed.
@@ -392,7 +392,7 @@ impl Copier<'_> {
         match (from, to) {
             (CopyPath::Local(from), CopyPath::Namespace(to)) => {
                 let mut file = fs::File::open(from).map_err(|error| local_error(from, &error))?;
-                let mode = mode_of_copy(self.client, source_mode, to)?;
+                let mode = self.client.mode_of_copy(source_mode, to)?;
                 let mut writer =
                     self.client.create_with(to, create_options(self.args), &Attributes::of_mode(mode).into())?;
                 with_buffer(|buffer| {
@@ -427,6 +427,12 @@ impl Copier<'_> {
         let target = self.client.open_no_follow(from)?.read_link()?;
         if !self.args.force && to.symlink_metadata().is_ok() {
             return Err(already_exists(to));
+        }
+        if to.symlink_metadata().is_ok_and(|found| found.is_file()) {
+            let to = to.display();
+            return Err(CliError::failure(format!(
+                "a symbolic link cannot replace the file {to}, which may be its target: remove the file first"
+            )));
         }
         let temporary = temporary_path(to);
         std::os::unix::fs::symlink(target, &temporary).map_err(|error| local_error(to, &error))?;

@@ -5,8 +5,7 @@ use super::url::SCHEME;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::escape_unprintable;
-use citius_client::{Client, EntryKind, JobKind, NamespacePath, Status, is_link, none_if_missing};
-use citius_jobs::{closed_mode, copy_directory};
+use citius_client::{Client, EntryKind, JobKind, NamespacePath, Status, closed_mode, is_link, none_if_missing};
 use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -242,10 +241,12 @@ impl CopyPath {
                     std::io::ErrorKind::AlreadyExists => file_exists(),
                     _ => local_error(path, &error),
                 }),
-            Self::Namespace(path) => copy_directory(client, source_mode, path).map_err(|error| match error.status() {
-                Status::AlreadyExists => file_exists(),
-                _ => error.into(),
-            }),
+            Self::Namespace(path) => {
+                client.copy_local_directory(source_mode, path).map_err(|error| match error.status() {
+                    Status::AlreadyExists => file_exists(),
+                    _ => error.into(),
+                })
+            }
         }
     }
 }

@@ -224,7 +224,10 @@ impl Intents {
                     );
                     return Err(Failure::new(Status::AlreadyExists, message));
                 }
-                PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {}
+                PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) if links == Links::Seen => {}
+                PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
+                    Box::pin(self.resolver.check_link_replaces_no_file((&source, from), (&target, to))).await?;
+                }
             }
         }
         source.mounted.check_writable(from)?;

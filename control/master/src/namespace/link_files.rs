@@ -46,6 +46,13 @@ fn refusal(path: &NamespacePath, link: &NamespacePath) -> Failure {
     Failure::new(Status::Unsupported, message)
 }
 
+/// The file may be the link's target, whose content would be lost. The master cannot tell, because it reads no link.
+fn link_over_file(path: &NamespacePath) -> Failure {
+    let message =
+        format!("a symbolic link cannot replace the file {path}, which may be its target: remove the file first");
+    Failure::new(Status::Unsupported, message)
+}
+
 impl Resolver {
     /// Replaces the failure of a read by `Unsupported` if a link is the reason why the path was not found.
     pub(crate) async fn blame_link(&self, reader: &Principal, path: &str, last: LastName, failure: Failure) -> Failure {
@@ -82,7 +89,7 @@ impl Resolver {
         Ok(())
     }
 
-    /// Refuses to replace a link, also a real one of a folder, by anything but another link.
+    /// Refuses to replace a link, also a real one of a folder, by anything but another link, and a file by a link.
     pub(crate) async fn check_replaces_no_link(
         &self,
         principal: &Principal,
@@ -90,17 +97,34 @@ impl Resolver {
         path: &NamespacePath,
         terms: Option<&WriteTerms>,
     ) -> Result<(), Failure> {
-        let writes_link = |terms: &WriteTerms| {
-            terms.attributes.mode == Some(SYMLINK_MODE)
-                || Label::read_foreign(&terms.properties).is_some_and(|label| label.is_link())
-        };
-        if principal.is_posix_mount() || terms.is_some_and(writes_link) {
+        // A program such as s3fs has followed the links itself, as the kernel has for a POSIX mount.
+        let is_foreign_link =
+            |terms: &WriteTerms| Label::read_foreign(&terms.properties).is_some_and(|label| label.is_link());
+        if principal.is_posix_mount() || terms.is_some_and(is_foreign_link) {
             return Ok(());
         }
-        if resolved.entry.is_link() || self.is_link_file(resolved, path).await? {
-            return Err(refusal(path, path));
+        let writes_link = terms.is_some_and(|terms| terms.attributes.mode == Some(SYMLINK_MODE));
+        match (writes_link, self.is_any_link(resolved, path).await?) {
+            (false, true) => Err(refusal(path, path)),
+            (true, false) => Err(link_over_file(path)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses to rename a link that is stored as a file over the existing file at `to`.
+    pub(crate) async fn check_link_replaces_no_file(
+        &self,
+        (source, from): (&ResolvedPath, &NamespacePath),
+        (target, to): (&ResolvedPath, &NamespacePath),
+    ) -> Result<(), Failure> {
+        if self.is_link_file(source, from).await? && !self.is_any_link(target, to).await? {
+            return Err(link_over_file(to));
         }
         Ok(())
+    }
+
+    async fn is_any_link(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<bool, Failure> {
+        Ok(resolved.entry.is_link() || self.is_link_file(resolved, path).await?)
     }
 
     async fn is_link_file(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<bool, Failure> {

@@ -21,7 +21,7 @@ use super::renamed::Blocks;
 use super::resolve::{MemoryFile, PathEntry, ResolvedPath, StateAnswer, not_found, state_entry};
 use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};
 use crate::failure;
-use crate::state::{Overlay, Presence, Resolution, State};
+use crate::state::{Overlay, Presence, Resolution, State, Stores};
 use crate::stores::table::Mounted;
 use crate::view::{AgeLimit, Found, FoundFile, ScanStarts, SyncInterval, Tolerance};
 
@@ -477,7 +477,9 @@ impl Reader {
         };
         let stored_ms = if let PathEntry::StoredFile(file) = &resolved.entry { file.modified_ms } else { 0 };
         let properties = self.leader.state(|state| {
-            info.own.has_other_names |= state.entries().linked_names(mount, store_path).next().is_some();
+            let is_linked = |mount, store_path: &str| state.entries().linked_names(mount, store_path).next().is_some();
+            info.own.has_other_names |= is_linked(mount, store_path)
+                || self.leader.stores.other_paths(mount, store_path).iter().any(|(other, at)| is_linked(*other, at));
             state.metadata().properties(path, Some(info.version), stored_ms).to_vec()
         });
         Ok(Opened {

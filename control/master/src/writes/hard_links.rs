@@ -6,7 +6,7 @@ use citius_wire::{Failure, NamespacePath, Status, User, WRITE, WriteTerms};
 use super::Writes;
 use crate::leader::Scope;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
-use crate::state::HARD_LINKS_FORMAT;
+use crate::state::{HARD_LINKS_FORMAT, Stores};
 use crate::stored_attributes::Use;
 
 /// How many other names of a file are looked for in the under-store. Usually the first one is there.
@@ -47,10 +47,15 @@ impl Writes {
         if has_real_link(resolved) && has_real_link(&self.resolver.resolve_uncached(path).await?) {
             return refuse("");
         }
-        let mount = resolved.mounted.id;
+        let (mount, store_path) = (resolved.mounted.id, resolved.store_path(path));
+        // A link that was made through a second mount of the store is recorded there.
+        let mut places = self.leader.stores.other_paths(mount, store_path);
+        places.insert(0, (mount, store_path.to_owned()));
         let others: Vec<_> = self.leader.state(|state| {
-            let names = state.entries().linked_names(mount, resolved.store_path(path)).take(CHECKED_NAMES_MAX);
-            names.filter_map(|name| state.mounts().path_in(mount, name)).collect()
+            let names = places.iter().flat_map(|(mount, store_path)| {
+                state.entries().linked_names(*mount, store_path).filter_map(|name| state.mounts().path_in(*mount, name))
+            });
+            names.take(CHECKED_NAMES_MAX).collect()
         });
         for other in others {
             let is_being_made =

@@ -384,7 +384,7 @@ pub trait UnderStore: Send + Sync + fmt::Debug {
 
     /// Names the bucket or server, followed by the path of the mounted directory in it, without a final slash. Mounts of
     /// the same files give the same place, whatever their scheme, user and keys. `None` for a folder, which is known by
-    /// its inode.
+    /// its inode, and for a store whose files depend on more than a place.
     fn place(&self) -> Option<&str> {
         None
     }

@@ -28,8 +28,6 @@ pub(crate) struct HubStore {
     uri: String,
     /// The mounted path below `hf://`.
     top: StorePath,
-    /// See [`UnderStore::place`].
-    place: String,
     api: Arc<Api>,
     revisions: Arc<Revisions>,
     content: Arc<Content>,
@@ -39,8 +37,7 @@ impl HubStore {
     pub(crate) fn new(uri: String, top: StorePath, api: Api) -> Self {
         let api = Arc::new(api);
         let revisions = Arc::new(Revisions::new(Arc::clone(&api)));
-        let place = format!("hf:/{}", top.as_str()).trim_end_matches('/').to_owned();
-        Self { uri, top, place, revisions, content: Arc::new(Content::new(Arc::clone(&api))), api }
+        Self { uri, top, revisions, content: Arc::new(Content::new(Arc::clone(&api))), api }
     }
 
     fn place_of(&self, path: &StorePath) -> Result<Place> {
@@ -105,10 +102,6 @@ impl std::fmt::Debug for HubStore {
 impl UnderStore for HubStore {
     fn uri(&self) -> &str {
         &self.uri
-    }
-
-    fn place(&self) -> Option<&str> {
-        Some(&self.place)
     }
 
     fn capabilities(&self) -> Capabilities {

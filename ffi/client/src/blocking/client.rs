@@ -68,6 +68,10 @@ impl Client {
             from: &File, to: &str, options: CreateOptions, should_continue: &dyn Fn() -> bool
         ) -> Written;
 
+        async fn mode_of_copy(source: Option<u32>, to: &str) -> Option<u32>;
+        async fn copy_local_directory(source: Option<u32>, to: &str) -> ();
+        async fn copy_directory(from: &str, to: &str) -> ();
+
         async fn stat(path: &str) -> FileInfo;
         async fn read_file(path: &str) -> Vec<u8>;
         async fn link_target(path: &str) -> Option<String>;

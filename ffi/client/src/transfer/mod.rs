@@ -2,6 +2,7 @@
 
 pub(crate) mod copy;
 pub(crate) mod loader;
+pub(crate) mod modes;
 pub(crate) mod parallel;
 pub(crate) mod persist;
 pub(crate) mod residency;

@@ -12,7 +12,8 @@ from typing import Any, BinaryIO
 
 from fsspec import AbstractFileSystem, Callback
 
-from citius._citius import Bulk, Client
+from citius._citius import Bulk, Client, FileInfo
+from citius.closing import is_upload_of_cache
 from citius.unclosed import release_path
 
 # The source and the target of a file or directory.
@@ -36,6 +37,25 @@ def make_directories(client: Client, paths: Iterable[str]) -> None:
     checked(Bulk(client).mkdir(sorted(set(paths), key=lambda path: (path.count("/"), path))))
 
 
+def copy_directories(client: Client, pairs: list[Step]) -> None:
+    checked(Bulk(client).copy_directories(pairs))
+
+
+def put_directories(client: Client, pairs: list[Step]) -> None:
+    checked(Bulk(client).upload_directories([(local_mode(source), target) for source, target in pairs]))
+
+
+def get_directory(path: str, source_mode: int | None) -> None:
+    mode = Bulk.mode_of_download(source_mode)
+    os.makedirs(path, 0o777 if mode is None else mode | 0o100, exist_ok=True)
+
+
+def local_mode(path: str) -> int | None:
+    """The mode of the source of an upload. A private one gets a private copy, unless it is only the buffer of a cache."""
+    mode = os.stat(path).st_mode & 0o777 if os.path.exists(path) else None
+    return None if Bulk.mode_of_download(mode) is None or is_upload_of_cache() else mode
+
+
 def put(fs: AbstractFileSystem, pairs: list[Step], callback: Callback, overwrite: bool) -> None:
     def read(source: str, target: str) -> Generator[bytes, None, None]:
         with callback.branched(source, target) as progress, open(source, "rb") as file:
@@ -49,11 +69,14 @@ def put(fs: AbstractFileSystem, pairs: list[Step], callback: Callback, overwrite
 
     callback.set_size(len(pairs))
     directories, rounds = _plan(pairs, [None if os.path.isdir(source) else _local_size(source) for source, _ in pairs])
-    make_directories(fs.client, directories)
+    put_directories(fs.client, directories)
     callback.relative_update(len(directories))
     for steps, files_max in rounds:
         with ExitStack() as stack:
-            files = [(target, stack.enter_context(closing(read(source, target)))) for source, target in steps]
+            files = [
+                ((target, local_mode(source)), stack.enter_context(closing(read(source, target))))
+                for source, target in steps
+            ]
             checked(Bulk(fs.client).upload(files, files_max, overwrite, fs.write_type))
 
 
@@ -61,24 +84,27 @@ def get(
     fs: AbstractFileSystem,
     pairs: list[Step],
     callback: Callback,
-    open_target: Callable[[str], AbstractContextManager[BinaryIO]],
+    open_target: Callable[[str, int | None], AbstractContextManager[BinaryIO]],
 ) -> None:
     def write(source: str, target: str) -> Generator[int | None, Any, None]:
-        size = yield size_of[source]
-        with callback.branched(source, target) as progress, open_target(target) as file:
+        size = yield _size(found[source])
+        with callback.branched(source, target) as progress, open_target(target, mode_of(source)) as file:
             progress.set_size(size)
             while data := (yield None):
                 progress.relative_update(file.write(data))
         callback.relative_update()
 
+    def mode_of(source: str) -> int | None:
+        info = found[source]
+        return None if info is None else info.mode
+
     callback.set_size(len(pairs))
     for source, _ in pairs:
         release_path(source, "rb")
-    sizes = _sizes(fs.client, pairs)
-    size_of = {source: size for (source, _), size in zip(pairs, sizes)}
-    directories, rounds = _plan(pairs, sizes)
-    for directory in directories:
-        os.makedirs(directory, exist_ok=True)
+    found = _sources(fs.client, pairs)
+    directories, rounds = _plan(pairs, [_size(found[source]) for source, _ in pairs])
+    for source, target in directories:
+        get_directory(target, mode_of(source))
         callback.relative_update()
     for steps, files_max in rounds:
         with ExitStack() as stack:
@@ -88,8 +114,9 @@ def get(
 
 def copy(client: Client, pairs: list[Step], skips_missing: bool) -> bool:
     """Returns whether no source was missing. After a missing one, it leaves out the success markers."""
-    directories, rounds = _plan(pairs, _sizes(client, pairs))
-    make_directories(client, directories)
+    found = _sources(client, pairs)
+    directories, rounds = _plan(pairs, [_size(found[source]) for source, _ in pairs])
+    copy_directories(client, directories)
     is_whole = True
     for steps, files_max in rounds:
         if is_whole or not Client._copy_round(steps[0][1]):
@@ -110,12 +137,12 @@ def move(client: Client, pairs: list[Step]) -> None:
             steps = steps[len(results) :]
 
 
-def _plan(pairs: list[Step], sizes: list[int | None]) -> tuple[list[str], list[tuple[list[Step], int]]]:
-    """The directories to make, and the rounds of files, each with its limit. The size of a directory is None."""
+def _plan(pairs: list[Step], sizes: list[int | None]) -> tuple[list[Step], list[tuple[list[Step], int]]]:
+    """The directories, parents first, and the rounds of files, each with its limit. The size of a directory is None."""
     files = {pair: size for pair, size in zip(pairs, sizes) if size is not None}
     rounds = _grouped(files, lambda step: (Client._copy_round(step[1]), files[step] > SMALL_FILE_BYTES_MAX))
     return (
-        [target for (_, target), size in zip(pairs, sizes) if size is None],
+        sorted((pair for pair in pairs if pair not in files), key=lambda pair: (pair[1].count("/"), pair[1])),
         [(steps, LARGE_FILES_MAX if is_large else SMALL_FILES_MAX) for (_, is_large), steps in rounds.items()],
     )
 
@@ -127,10 +154,16 @@ def _grouped(steps: Iterable[Step], key: Callable[[Step], Any]) -> dict[Any, lis
     return dict(sorted(groups.items()))
 
 
-def _sizes(client: Client, pairs: list[Step]) -> list[int | None]:
+def _sources(client: Client, pairs: list[Step]) -> dict[str, FileInfo | None]:
+    """The metadata of each source, or None if it is missing."""
+    sources = [source for source, _ in pairs]
+    found = checked(Bulk(client).stat(sources), FileNotFoundError, NotADirectoryError)
+    return {source: None if isinstance(info, OSError) else info for source, info in zip(sources, found)}
+
+
+def _size(info: FileInfo | None) -> int | None:
     """A missing source counts as an empty file, whose step then fails."""
-    found = checked(Bulk(client).stat([source for source, _ in pairs]), FileNotFoundError, NotADirectoryError)
-    return [0 if isinstance(info, OSError) else None if info.is_directory else info.size for info in found]
+    return 0 if info is None else None if info.is_directory else info.size
 
 
 def _local_size(path: str) -> int:

@@ -73,9 +73,14 @@ class Opening:
         return any(error is known for known in self._errors)
 
 
+def is_upload_of_cache() -> bool:
+    """Whether the caller is a cache of fsspec. These write a local file, and upload it at any close."""
+    return any(frame.f_code.co_name in UPLOADS for frame in callers("fsspec.implementations.cached"))
+
+
 def reason_of_upload() -> Reason:
-    """Why the calling code uploads files. The caches of fsspec write a local file, and upload it at any close."""
-    if not any(frame.f_code.co_name in UPLOADS for frame in callers("fsspec.implementations.cached")):
+    """Why the calling code uploads files."""
+    if not is_upload_of_cache():
         return Reason.DELIBERATE
     # There is no `Opening` for these files, but the arguments of `__exit__` show whether a `with` block has failed.
     for frame in itertools.takewhile(_is_of_file_system, callers()):

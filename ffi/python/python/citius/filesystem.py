@@ -266,8 +266,11 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
 
     def put_file(self, lpath, rpath, callback=DEFAULT_CALLBACK, mode="overwrite", **kwargs):
         if os.path.isdir(lpath):
-            return self.makedirs(rpath, exist_ok=True)
+            return bulk.put_directories(self.client, [(lpath, self._strip_protocol(rpath))])
+        closed_mode = _citius.Bulk(self.client).mode_of_upload(bulk.local_mode(lpath), self._strip_protocol(rpath))
         with open(lpath, "rb") as source, self.open(rpath, "xb" if mode == "create" else "wb", **kwargs) as target:
+            if closed_mode is not None:
+                self.chmod(rpath, closed_mode)
             callback.set_size(os.fstat(source.fileno()).st_size)
             while data := source.read(self.blocksize):
                 callback.relative_update(target.write(data))
@@ -305,9 +308,12 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
 
     def get_file(self, rpath, lpath=None, callback=DEFAULT_CALLBACK, outfile=None, **kwargs):
         """Replaces the local file only when the new one is complete. It may be the source itself, in the folder of a mount."""
-        if outfile is not None or isfilelike(lpath) or self.isdir(rpath):
+        if outfile is not None or isfilelike(lpath):
             return super().get_file(rpath, lpath, callback=callback, outfile=outfile, **kwargs)
-        with _replacement(os.fspath(lpath)) as file:
+        (info,) = bulk.checked(self._stat_all([rpath]))
+        if info.is_directory:
+            return bulk.get_directory(os.fspath(lpath), info.mode)
+        with _replacement(os.fspath(lpath), info.mode) as file:
             super().get_file(rpath, file, callback=callback, **kwargs)
 
     def get(self, rpath, lpath, recursive=False, callback=DEFAULT_CALLBACK, maxdepth=None, **kwargs):
@@ -334,7 +340,7 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
     def cp_file(self, path1, path2, **kwargs):
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
         if self.isdir(source):
-            self.makedirs(target, exist_ok=True)
+            bulk.copy_directories(self.client, [(source, target)])
         else:
             self.client.copy(source, target, overwrite=True)
 
@@ -513,8 +519,11 @@ def _parse(path) -> tuple[str | None, str]:
 
 
 @contextmanager
-def _replacement(path: str):
-    """A local file that takes the place of `path` if its block succeeds. Devices and pipes are written directly."""
+def _replacement(path: str, source_mode: int | None):
+    """A local file that takes the place of `path` if its block succeeds. Devices and pipes are written directly.
+
+    The copy of a private source is private, unless it replaces a file, whose mode it keeps.
+    """
     if os.path.exists(path) and not os.path.isfile(path):
         with open(path, "wb") as file:
             yield file
@@ -525,7 +534,8 @@ def _replacement(path: str):
     os.makedirs(os.path.dirname(path), exist_ok=True)
     temporary = os.path.join(os.path.dirname(path), f".get-{uuid.uuid4().hex}")
     try:
-        with open(temporary, "xb") as file:
+        mode = _citius.Bulk.mode_of_download(source_mode) or 0o666
+        with open(temporary, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
             with suppress(FileNotFoundError):
                 shutil.copymode(path, temporary)
             yield file

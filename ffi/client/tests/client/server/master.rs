@@ -1,6 +1,7 @@
 //! The master of the test server: namespace, capabilities and rings.
 
 use super::*;
+use citius_wire::{AccessOperation, AccessOutcome, Acl, Permissions};
 
 impl State {
     pub(super) fn new_key(&self) -> FileKey {
@@ -80,6 +81,10 @@ impl State {
             }
             Operation::OpenMoved(_) => Err(Failure::new(Status::NotFound, "nothing is renamed")),
             Operation::PersistedKey { .. } => Err(Failure::new(Status::NotFound, "no file changes its key")),
+            Operation::Access(access) if matches!(**access, AccessOperation::Permissions(_)) => {
+                let public = Permissions { access: Acl::of_mode(0o644), ..Permissions::closed() };
+                Ok(Outcome::Access(Box::new(AccessOutcome::Permissions(public))))
+            }
             other => panic!("unexpected {other:?}"),
         }
     }

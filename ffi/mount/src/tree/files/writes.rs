@@ -141,6 +141,7 @@ impl Vfs {
         {
             return Ok(());
         }
+        self.check_not_linked(id)?;
         file.adopt()?;
         if !file.write_unannounced(write.bytes, write.offset).await? {
             file.wait_for_room(write.bytes.len() as u64).await?;
@@ -209,7 +210,7 @@ impl Editor<'_> {
         }
         self.adopt()?;
         match handle {
-            Some(handle) => self.check(handle)?,
+            Some(handle) => self.check(handle).and_then(|()| self.vfs.check_not_linked(self.id))?,
             None if self.is_old_version()? || self.revalidate(Occasion::Open).await? != Standing::Current => {
                 return Err(Errno::STALE.into());
             }

@@ -428,6 +428,16 @@ impl Vfs {
         self.path((link, None)).filter(|_| is_same_file)
     }
 
+    /// Fails with `EOPNOTSUPP` while an open file has a second name that it got on this mount. The cluster would refuse the
+    /// change only at the close, whose error many programs ignore.
+    pub(crate) fn check_not_linked(&self, id: NodeId) -> Result<()> {
+        let Some(link) = self.heir_of(id) else { return Ok(()) };
+        let Some(path) = self.path((id, None)) else { return Ok(()) };
+        let reason =
+            format!("{path} cannot be changed in place, because the change would not reach its hard link {link}");
+        Err(Error::Explained(Errno::OPNOTSUPP, reason))
+    }
+
     async fn finish_removal(&self, (parent, name): Name<'_>, victim: Option<Editor<'_>>) -> Result<()> {
         if let Some(mut file) = victim {
             let heir = self.heir_of(file.id);
