@@ -187,7 +187,8 @@ fn assert_is_found(bug: Bug, scenario: Scenario, is_expected: impl Fn(Violation)
     let run = |seed, bug| simulate(seed, Options { scenario, bug, ..Options::default() }).violation;
     let mut seeds = match scenario {
         Scenario::Random => 0..1000,
-        Scenario::Mounts => 0..200,
+        // Most histories of labels end at a link before they show a leak.
+        Scenario::Mounts | Scenario::Labels => 0..200,
         _ => RACE_SEEDS,
     };
     let seed = seeds.find(|seed| run(*seed, Some(bug)).is_some_and(&is_expected)).expect("no seed finds it");

@@ -3,7 +3,7 @@
 use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::read::file::AsyncFile;
-use crate::read::version::version_changed;
+use crate::read::version::{Version, version_changed};
 use crate::write::writer::{AsyncWriter, CreateOptions, Written};
 use citius_wire::{Acl, AclChange, Attributes, FileKey, Permissions, Status, WriteTerms};
 
@@ -127,9 +127,10 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::permissions`].
     pub async fn sources_of_copy(&self, from: &AsyncFile) -> Result<Vec<Permissions>, Error> {
-        let info = &from.0.current().info;
-        let asked = match info.has_acl || !from.is_in_bucket() {
-            true => match self.permissions(from.path().as_str()).await {
+        // The accessors of the file would pin its version.
+        let Version { info, path, is_in_bucket, .. } = from.0.current();
+        let asked = match info.has_acl || !is_in_bucket {
+            true => match self.permissions(path.as_str()).await {
                 // The file has been renamed or deleted since it was opened.
                 Err(error) if error.status() == Status::NotFound && !info.has_acl => None,
                 asked => Some(asked?),
