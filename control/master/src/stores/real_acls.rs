@@ -25,7 +25,7 @@ const PATHS_MAX: usize = 1 << 16;
 /// A server's answer about the ACL of a path.
 struct ServerAcl {
     acl: Option<Arc<Acl>>,
-    /// What was at the path. A rename or a write brings another file, with another ACL.
+    /// The file or directory that was at the path. A rename or a write brings another file, with another ACL.
     found: Found,
     requested_ms: u64,
 }
