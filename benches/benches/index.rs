@@ -40,12 +40,12 @@ fn lookups(c: &mut Criterion) {
     c.bench_function("index/lookup 4 KiB, random block of 65,536", |b| {
         b.iter(|| {
             i = i.wrapping_add(40_503) % BLOCKS;
-            black_box(index.lookup(block(i), 8192, 4096).map(|hit| hit.crcs[0]).ok())
+            black_box(index.lookup(block(i), 8192, 4096).map(|hit| hit.crcs[0]))
         });
     });
     let index = full(1, BLOCK_BYTES);
     c.bench_function("index/lookup 1 MiB, one whole block", |b| {
-        b.iter(|| black_box(index.lookup(block(0), 3 << 20, 1 << 20).map(|hit| hit.crcs.len()).ok()));
+        b.iter(|| black_box(index.lookup(block(0), 3 << 20, 1 << 20).map(|hit| hit.crcs.len())));
     });
 }
 

@@ -51,8 +51,8 @@ fn main() {
     let held_bytes = resident_bytes().saturating_sub(before_bytes);
     println!(
         "{} inodes hold {} bytes each, file, session and allocator's slack included (commands took {} MiB)",
-        state.inode_count(),
-        held_bytes / state.inode_count() as u64,
+        state.tree().inode_count(),
+        held_bytes / state.tree().inode_count() as u64,
         commands_bytes >> 20
     );
 
@@ -61,26 +61,26 @@ fn main() {
         (0..files).map(|number| NamespacePath::parse(&path(number * 7_368_787 % files)).unwrap()).collect();
     rate("resolve, random", files, || {
         for path in &paths {
-            black_box(state.resolve(path).unwrap());
+            black_box(state.tree().resolve(path).unwrap());
         }
     });
     let near: Vec<NamespacePath> = (0..files).map(|number| NamespacePath::parse(&path(number)).unwrap()).collect();
     rate("resolve, in order", files, || {
         for path in &near {
-            black_box(state.resolve(path).unwrap());
+            black_box(state.tree().resolve(path).unwrap());
         }
     });
     let absent: Vec<NamespacePath> =
         (0..files).map(|number| NamespacePath::parse(&format!("/absent/{number}/file")).unwrap()).collect();
     rate("resolve, not here", files, || {
         for path in &absent {
-            black_box(state.resolve(path).unwrap());
+            black_box(state.tree().resolve(path).unwrap());
         }
     });
     rate("list, by entry", files, || {
         for directory in 0..files.div_ceil(FILES_PER_DIRECTORY) {
             let directory = NamespacePath::parse(&path(directory * FILES_PER_DIRECTORY)).unwrap().parent().unwrap();
-            assert!(black_box(state.children(&directory, "").count()) > 0);
+            assert!(black_box(state.tree().children(&directory, "").count()) > 0);
         }
     });
 

@@ -3,7 +3,7 @@
     <modelVersion>4.0.0</modelVersion>
     <groupId>org.citius.tests</groupId>
     <artifactId>hdfs</artifactId>
-    <version>3.4.2</version>
+    <version>3.5.0</version>
     <dependencies>
         <dependency>
             <groupId>org.apache.hadoop</groupId>
@@ -40,7 +40,7 @@
         <dependency>
             <groupId>org.mockito</groupId>
             <artifactId>mockito-core</artifactId>
-            <version>2.28.2</version>
+            <version>5.25.0</version>
         </dependency>
     </dependencies>
 </project>

@@ -2,7 +2,7 @@
 
 needs() {
     need_environment lint ci/lint/requirements.txt
-    need_package npm
+    need_command npm "Node.js 26"
     need_downloads "the npm packages of ci/lint and control/ui"
 }
 

@@ -1,7 +1,7 @@
 # The Python package with PyTorch and Hugging Face datasets.
 
 needs() {
-    need_torch ffi/python/tests/slow/requirements.txt
+    need_environment torch ffi/python/tests/slow/requirements.txt
 }
 
 run() {

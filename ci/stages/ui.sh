@@ -2,7 +2,7 @@
 
 needs() {
     need_downloads "the npm packages of control/ui"
-    need_command npm "Node 20.11 or later"
+    need_command npm "Node.js 26"
     [ -n "${CHROMIUM:-}" ] || need_package chromium
     need_servers seaweedfs
 }

@@ -69,7 +69,7 @@ fn warm_lookup_allocates_nothing() {
         fill.bytes_mut().iter_mut().enumerate().for_each(|(at, byte)| *byte = (at % 253) as u8);
         let crcs = sector_crcs(fill.bytes());
         drop(fill);
-        index.insert(id, length as u32, memory.clone()).ok().unwrap();
+        index.insert(id, length as u32, memory).ok().unwrap();
         let fetch = index.begin_fetch(id, 0..length as u32).unwrap();
         index.complete_fetch(fetch, &crcs);
     }

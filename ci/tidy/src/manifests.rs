@@ -11,7 +11,7 @@ const CHECK: &str = "manifests";
 
 /// Crates whose next release could change the format of durable data or the code that runs on shards. They are updated
 /// on purpose and with tests, never as a side effect of `cargo update`.
-const PINS: &[(&str, &str)] = &[("glommio", "=0.9.0"), ("openraft", "=0.10.0-alpha.37")];
+const PINS: &[(&str, &str)] = &[("glommio", "=0.9.0"), ("openraft", "=0.10.2")];
 
 /// The optimised levels at which rustc reuses the instances of generic code that a crate's dependencies have compiled.
 const SHARING_LEVELS: &[&str] = &["1", "\"s\"", "\"z\""];
@@ -135,10 +135,10 @@ mod tests {
 
     #[test]
     fn finds_unpinned_version() {
-        assert_eq!(findings_for(("openraft", "=0.10.0-alpha.37", ""), LINTS), []);
-        for loose in ["^0.10.0-alpha.37", "=0.9.1", "*"] {
+        assert_eq!(findings_for(("openraft", "=0.10.2", ""), LINTS), []);
+        for loose in ["^0.10.2", "=0.9.1", "*"] {
             let found = findings_for(("openraft", loose, ""), LINTS);
-            assert!(found[0].message.contains("write `=0.10.0-alpha.37`"), "{found:?}");
+            assert!(found[0].message.contains("write `=0.10.2`"), "{found:?}");
         }
     }
 

@@ -112,6 +112,10 @@ impl Provider {
 
     async fn fetch_keys(&self) -> Fetched<Vec<Value>> {
         // An error only means that rustls already has a default cryptography backend.
+        #[expect(
+            deprecated,
+            reason = "rustls prefers aws-lc, for post-quantum key exchange; all other cryptography is ring's"
+        )]
         drop(rustls::crypto::ring::default_provider().install_default());
         let mut builder = Client::builder().redirect(Policy::none()).timeout(REQUEST_TIMEOUT);
         if let Some(file) = &self.ca_file {

@@ -3,13 +3,13 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock};
 
 use super::batch::Batch;
 use super::clock::AppliedTime;
@@ -45,8 +45,6 @@ pub(crate) struct Snapshots {
     first_error: Arc<FirstError>,
     /// The header of a snapshot that was written but not yet reported to openraft.
     unreported: Mutex<Option<SnapshotHeader>>,
-    /// Whether the machine is being frozen.
-    is_freezing: AtomicBool,
 }
 
 /// Applies committed entries, in order, on the raft thread.
@@ -66,14 +64,7 @@ impl Snapshots {
             growth,
             first_error,
             unreported: Mutex::new(None),
-            is_freezing: AtomicBool::new(false),
         }
-    }
-
-    /// Locks the applied state for reading. While it is frozen, readers pass the entries that wait to be applied:
-    /// otherwise they would wait for the snapshot too.
-    pub(crate) fn read<'a, M>(&self, applied: &'a RwLock<AppliedState<M>>) -> RwLockReadGuard<'a, AppliedState<M>> {
-        if self.is_freezing.load(Ordering::Acquire) { applied.read_recursive() } else { applied.read() }
     }
 
     /// Writes a snapshot of the present state, and makes it the current one.
@@ -94,13 +85,10 @@ impl Snapshots {
 
     /// Entries wait only while the machine is frozen, and readers do not wait.
     fn freeze(&self, freeze: fn(&dyn AnyMachine) -> SnapshotWriter) -> io::Result<(SnapshotHeader, SnapshotWriter)> {
-        let applied = self.applied.read();
-        self.is_freezing.store(true, Ordering::Release);
+        // Behind a plain read lock, a waiting entry would hold up all later readers.
+        let applied = self.applied.upgradable_read();
         // An entry that failed may have been applied in part, which its header does not show.
-        let frozen = self.first_error.check().map(|()| (applied.header.clone(), freeze(&applied.machine)));
-        // Before the lock is released: from then on, entries must not starve.
-        self.is_freezing.store(false, Ordering::Release);
-        frozen
+        self.first_error.check().map(|()| (applied.header.clone(), freeze(&applied.machine)))
     }
 
     /// Replaces the state with the snapshot of another member.
@@ -303,13 +291,13 @@ mod tests {
         std::thread::scope(|scope| {
             let taken = scope.spawn(|| snapshots.take());
             is_freezing.recv().unwrap();
-            let entry = scope.spawn(|| drop(applied.write()));
-            while applied.try_read().is_some() {
-                std::thread::yield_now();
+            let entry = scope.spawn(|| applied.try_write_for(std::time::Duration::from_millis(100)).is_some());
+            let mut has_waited = false;
+            while !entry.is_finished() {
+                has_waited |= applied.try_read().is_none();
             }
-            drop(snapshots.read(&applied));
-            assert!(!entry.is_finished());
             freeze.send(()).unwrap();
+            assert!(!entry.join().unwrap() && !has_waited);
             taken.join().unwrap().unwrap();
         });
     }

@@ -244,7 +244,7 @@ impl<M: Machine> Raft<M> {
     ///
     /// The read is linearizable if [`Raft::read_lease`] succeeded at any time after the request arrived.
     pub fn with_state<T>(&self, read: impl FnOnce(&M) -> T) -> T {
-        read(&self.node.snapshots.read(&self.applied).machine)
+        read(&self.applied.read().machine)
     }
 
     /// Checks whether local reads are linearizable now. Costs three atomic loads and, with several voters, a look at

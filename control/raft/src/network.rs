@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::impls::BasicNode;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 
@@ -169,11 +169,11 @@ impl RaftNetworkV2<Types> for Peer {
         &mut self,
         append: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         // openraft announces each commit with an empty append, which doubles the messages and delays the next entry.
         // Followers serve no reads, so they can wait for that entry, or for the next tick (ticker.rs).
         if append.entries.is_empty() && self.delivered.is_some() && append.prev_log_id == self.delivered {
-            return Ok(AppendEntriesResponse::Success);
+            return Ok(Ok(self.delivered));
         }
         self.delivered = None;
         let request = Request::Append {
@@ -185,10 +185,12 @@ impl RaftNetworkV2<Types> for Peer {
         match self.replicate(request).await {
             Ok(Response::Accepted) => {
                 self.delivered = append.entries.last().map(|entry| entry.log_id);
-                Ok(AppendEntriesResponse::Success)
+                Ok(Ok(self.delivered.or(append.prev_log_id)))
             }
-            Ok(Response::Refused) if append.prev_log_id.is_some() => Ok(AppendEntriesResponse::Conflict),
-            Ok(Response::HigherVote { vote }) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
+            Ok(Response::Refused) if let Some(log_id) = append.prev_log_id => {
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
+            }
+            Ok(Response::HigherVote { vote }) => Ok(Err(AppendError::HigherVote(vote.into()))),
             other => Err(unreachable(other).into()),
         }
     }

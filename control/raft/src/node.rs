@@ -212,8 +212,14 @@ impl Node {
         vote: StoredVote,
         last: Option<EntryId>,
     ) -> Result<VoteResponse<Types>> {
-        // The flag only skips the check of openraft's lease, which election.rs replaces.
-        let request = VoteRequest { vote: vote.into(), last_log_id: last.map(LogId::from), leadership_transfer: true };
+        // A transfer from the present vote skips the check of openraft's lease, which election.rs replaces.
+        let present =
+            self.core.with_raft_state(|state| *state.vote_ref()).await.map_err(|_| self.errors.stopped_error())?;
+        let request = VoteRequest {
+            vote: vote.into(),
+            last_log_id: last.map(LogId::from),
+            leadership_transfer_from: Some(present),
+        };
         self.core.vote(request).await.map_err(|_| self.errors.stopped_error())
     }
 }

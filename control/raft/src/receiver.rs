@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::{AsyncRuntime, LogIdOptionExt};
 
 use super::election::Election;
@@ -51,10 +51,9 @@ pub(crate) async fn receive(node: &Arc<Node>, request: Bytes) -> Result<Bytes> {
                 entries: entries.map_err(|error| invalid(&error.to_string()))?,
             };
             match node.core.append_entries(request).await.map_err(|_| node.errors.stopped_error())? {
-                AppendEntriesResponse::Success => Response::Accepted,
-                AppendEntriesResponse::Conflict => Response::Refused,
-                AppendEntriesResponse::HigherVote(vote) => Response::HigherVote { vote: (&vote).into() },
-                AppendEntriesResponse::PartialSuccess(_) => unreachable!("openraft appends all entries or none"),
+                Ok(_) => Response::Accepted,
+                Err(AppendError::Conflict { .. }) => Response::Refused,
+                Err(AppendError::HigherVote(vote)) => Response::HigherVote { vote: (&vote).into() },
             }
         }
         Request::SnapshotPiece { transfer, offset, bytes } if transfer.vote.elected => {

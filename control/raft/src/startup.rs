@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::RaftError;
 use openraft::impls::BasicNode;
 use openraft::storage::RaftLogStorage;
 use openraft::{SnapshotPolicy, StepDownPolicy};
@@ -60,7 +61,10 @@ async fn recover(stores: Stores, config: &Config, applied: SharedState) -> Resul
     let snapshots = Arc::new(Snapshots::new(applied, snapshot_dir, growth, errors.first_error.clone()));
     let network = Network::new(config);
     let core = Core::new(id, Arc::new(openraft_config()), network.clone(), storage, Applier::new(snapshots.clone()));
-    let core = core.await.map_err(|fatal| errors.fatal_error(&fatal))?;
+    let core = core.await.map_err(|error| match error {
+        RaftError::Fatal(fatal) => errors.fatal_error(&fatal),
+        RaftError::APIError(error) => Error::Failed { path: errors.dir.to_path_buf(), why: error.to_string() },
+    })?;
     Ok(Node::new(core, network, snapshots, Arc::downgrade(&log), errors))
 }
 
@@ -116,7 +120,7 @@ fn openraft_config() -> openraft::Config {
         election_timeout_min: VOTE_TIMEOUT.as_millis() as u64,
         election_timeout_max: CENTURY_MS,
         removed_leader_step_down: StepDownPolicy::Never,
-        backoff: "50ms 100ms 200ms ...400ms".to_string(),
+        backoff: Some("50ms 100ms 200ms ...400ms".to_string()),
         max_payload_entries: ENTRIES_PER_MESSAGE_MAX,
         // snapshot_scheduler.rs takes snapshots and purges the log.
         snapshot_policy: SnapshotPolicy::Never,

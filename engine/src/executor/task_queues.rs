@@ -112,7 +112,7 @@ impl TaskQueues {
     /// Lets other tasks run: reads that are ready, and background tasks that are within their CPU share. If `has_run`
     /// reports that none ran, the core is idle, so background tasks get to run even beyond their share.
     pub(super) fn turn<HasRun: Fn() -> bool>(&self, has_run: HasRun) -> impl Future<Output = ()> + use<HasRun> {
-        let background = Some(self.0.background).filter(|_| self.0.background_tasks.get() > 0);
+        let background = (self.0.background_tasks.get() > 0).then_some(self.0.background);
         async move {
             let Some(background) = background else { return glommio::executor().yield_now().await };
             glommio::executor().yield_task_queue_now().await;

@@ -109,7 +109,7 @@ mod tests {
                 let probe = b.min(size).min(a)..size.min(a.saturating_add(b));
                 if probe.start <= probe.end {
                     prop_assert_eq!(set.contains_all(probe.clone()), probe.clone().all(|grain| model.contains(&grain)));
-                    prop_assert_eq!(set.contains_any(probe.clone()), probe.clone().any(|grain| model.contains(&grain)));
+                    prop_assert_eq!(set.contains_any(probe.clone()), { probe }.any(|grain| model.contains(&grain)));
                 }
                 for grain in 0..size {
                     prop_assert_eq!(set.contains(grain), model.contains(&grain));

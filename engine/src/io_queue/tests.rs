@@ -8,21 +8,13 @@ use futures::FutureExt;
 use futures::future::join_all;
 use std::io::Write as _;
 use std::os::unix::net::UnixStream;
-use std::task::Wake;
-
-struct NoWake;
-
-impl Wake for NoWake {
-    fn wake(self: std::sync::Arc<Self>) {}
-}
 
 /// Drives one future as an executor does: submit, sleep, reap, poll again.
 ///
 /// # Panics
 /// If nothing completes for 20 seconds.
 pub(crate) fn block_on<F: Future>(io: &IoHandle, future: F) -> F::Output {
-    let waker = Waker::from(std::sync::Arc::new(NoWake));
-    let mut cx = Context::from_waker(&waker);
+    let mut cx = Context::from_waker(Waker::noop());
     let mut future = pin!(future);
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut cx) {
@@ -39,8 +31,7 @@ pub(crate) fn block_on<F: Future>(io: &IoHandle, future: F) -> F::Output {
 
 /// Polls once. The future must stay pending.
 fn poll_pending<F: Future + Unpin>(future: &mut F) {
-    let waker = Waker::from(std::sync::Arc::new(NoWake));
-    assert!(pin!(future).poll(&mut Context::from_waker(&waker)).is_pending());
+    assert!(pin!(future).poll(&mut Context::from_waker(Waker::noop())).is_pending());
 }
 
 /// A destination, with a weak reference that shows when it is released.

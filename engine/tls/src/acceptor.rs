@@ -116,7 +116,7 @@ pub(crate) fn http_config(identity: Identity) -> io::Result<Arc<ServerConfig>> {
 }
 
 fn config(identity: Identity, versions: &[&'static SupportedProtocolVersion]) -> io::Result<ServerConfig> {
-    ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+    ServerConfig::builder_with_provider(citius_rpc::crypto_provider().into())
         .with_protocol_versions(versions)
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(identity.chain, identity.key))
         .map_err(io::Error::other)

@@ -118,7 +118,7 @@ mod tests {
     fn a_certificate_is_valid_only_for_its_cluster_names_and_week() {
         let mut roots = RootCertStore::empty();
         roots.add(chain(&TOKEN).remove(1)).unwrap();
-        let provider = rustls::crypto::ring::default_provider().into();
+        let provider = citius_rpc::crypto_provider().into();
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build().unwrap();
         let is_valid = |token: &Token, name: &str, at: Duration| {
             let name = name.try_into().unwrap();

@@ -24,6 +24,7 @@ const CHUNK_BYTES: usize = 4 << 20;
 
 /// The start and the end of a Python slice.
 type Slice = (Option<i64>, Option<i64>);
+type PathAndMode = (String, Option<u32>);
 type Results = PyResult<Vec<Py<PyAny>>>;
 
 /// The calls of a client for many files.
@@ -141,7 +142,7 @@ impl Bulk {
     fn upload(
         &self,
         py: Python<'_>,
-        files: Vec<((String, Option<u32>), Py<PyAny>)>,
+        files: Vec<(PathAndMode, Py<PyAny>)>,
         files_max: usize,
         overwrite: bool,
         write_type: Option<&str>,

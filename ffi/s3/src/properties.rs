@@ -7,7 +7,7 @@ pub(crate) use citius_wire::{
 };
 use citius_wire::{Properties, is_storage_setting};
 use core::ops::Range;
-use s3s::dto::{Metadata, StorageClass, Tag, Timestamp, TimestampFormat};
+use s3s::dto::{Metadata, StorageClass, Tag};
 use std::collections::BTreeMap;
 use url::form_urlencoded;
 
@@ -50,7 +50,7 @@ macro_rules! properties_of {
                 "content-type",
                 input.content_type.take().filter(|value| value != $crate::properties::CONTENT_TYPE_DEFAULT),
             ),
-            ("expires", input.expires.as_ref().and_then($crate::properties::http_date)),
+            ("expires", input.expires.take()),
             ($crate::properties::ENCRYPTION, input.server_side_encryption.take().map(|how| how.as_str().to_owned())),
             ($crate::properties::KMS_KEY, input.ssekms_key_id.take()),
             ($crate::properties::KMS_CONTEXT, input.ssekms_encryption_context.take()),
@@ -143,12 +143,6 @@ pub(crate) fn without_chunking(encodings: String) -> String {
         return encodings;
     }
     encodings.split(',').map(str::trim).filter(|encoding| *encoding != "aws-chunked").collect::<Vec<_>>().join(", ")
-}
-
-pub(crate) fn http_date(time: &Timestamp) -> Option<String> {
-    let mut text = Vec::new();
-    time.format(TimestampFormat::HttpDate, &mut text).ok()?;
-    String::from_utf8(text).ok()
 }
 
 pub(crate) fn find<'a>(properties: &'a [(String, String)], wanted: &str) -> Option<&'a str> {

@@ -2,8 +2,8 @@
 //! that Citius negotiates.
 
 use anyhow::{Context as _, Result};
+use citius_rpc::crypto_provider;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use std::io::{Read as _, Write as _};
@@ -23,7 +23,7 @@ pub(crate) fn accept(mut socket: TcpStream) -> Result<StreamOwned<ServerConnecti
     let certificate = CertificateDer::from(CertificateParams::new([NAME.to_owned()])?.self_signed(&key)?);
     socket.write_all(&[&(certificate.len() as u16).to_le_bytes()[..], &certificate].concat())?;
     let builder =
-        ServerConfig::builder_with_provider(default_provider().into()).with_safe_default_protocol_versions()?;
+        ServerConfig::builder_with_provider(crypto_provider().into()).with_safe_default_protocol_versions()?;
     let config = builder.with_no_client_auth().with_single_cert(vec![certificate], key.into())?;
     let mut tls = ServerConnection::new(config.into())?;
     tls.set_buffer_limit(Some(SEND_BYTES_MAX));
@@ -38,7 +38,7 @@ pub(crate) fn connect(mut socket: TcpStream) -> Result<ClientStream> {
     let mut roots = RootCertStore::empty();
     roots.add(certificate.into())?;
     let builder =
-        ClientConfig::builder_with_provider(default_provider().into()).with_safe_default_protocol_versions()?;
+        ClientConfig::builder_with_provider(crypto_provider().into()).with_safe_default_protocol_versions()?;
     let config = builder.with_root_certificates(roots).with_no_client_auth();
     Ok(StreamOwned::new(ClientConnection::new(config.into(), NAME.try_into()?)?, socket))
 }

@@ -49,7 +49,7 @@ impl Counts {
     /// Whether to corrupt a body of this length. If so, it is counted.
     fn take_due(&self, len: Option<u64>) -> bool {
         let take_due = len.is_some_and(|len| len >= BODY_BYTES_MIN)
-            && self.due.fetch_update(Relaxed, Relaxed, |due| due.checked_sub(1)).is_ok();
+            && self.due.try_update(Relaxed, Relaxed, |due| due.checked_sub(1)).is_ok();
         if take_due {
             self.corrupted.fetch_add(1, Relaxed);
         }

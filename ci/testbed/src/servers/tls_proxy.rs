@@ -148,7 +148,9 @@ fn create_certificate(folder: &Path, kind: ServerCertificate) -> io::Result<(Pat
 pub(super) fn acceptor(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
     let chain = vec![CertificateDer::from_pem_file(certificate).map_err(io::Error::other)?];
     let key = PrivateKeyDer::from_pem_file(key).map_err(io::Error::other)?;
-    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+    let builder =
+        ServerConfig::builder_with_provider(citius_rpc::crypto_provider().into()).with_safe_default_protocol_versions();
+    let config = builder.map_err(io::Error::other)?.with_no_client_auth().with_single_cert(chain, key);
     Ok(TlsAcceptor::from(Arc::new(config.map_err(io::Error::other)?)))
 }
 

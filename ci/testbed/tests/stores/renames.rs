@@ -83,7 +83,7 @@ async fn copy_is_made_and_compared_once() {
                 count.fetch_add(1, Relaxed);
                 RequestFault::None
             }
-            Request::Delete if refusals.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() => {
+            Request::Delete if refusals.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() => {
                 RequestFault::Throttled
             }
             _ => RequestFault::None,

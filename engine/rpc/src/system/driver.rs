@@ -248,7 +248,7 @@ impl Drop for Entered {
         let (sockets, timers) = {
             let waits = &mut *self.driver.waits.lock();
             let timers = (!waits.timers.is_empty()).then(|| core::mem::take(&mut waits.timers));
-            (waits.sockets.drain(..).collect::<Vec<_>>(), timers.unwrap_or_default())
+            (core::mem::take(&mut waits.sockets), timers.unwrap_or_default())
         };
         sockets.into_iter().map(|interest| interest.waker).chain(timers.into_values()).for_each(Waker::wake);
         let _ = SPARE.try_with(|spare| spare.set(Some(Arc::clone(&self.driver))));

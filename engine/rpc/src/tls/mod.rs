@@ -19,3 +19,4 @@ mod verifier;
 pub use mode::{Route, TlsMode};
 pub use session::TlsSession;
 pub use stream::Stream;
+pub use verifier::crypto_provider;

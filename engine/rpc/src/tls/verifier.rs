@@ -4,7 +4,7 @@
 use core::net::Ipv4Addr;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, version};
@@ -13,9 +13,15 @@ use std::sync::Arc;
 /// The prefix of the subject name of a cluster's certificate authority.
 const AUTHORITY_NAME: &[u8] = b"Citius CA ";
 
+/// The cryptography of connections within a cluster.
+#[expect(deprecated, reason = "rustls prefers aws-lc, for post-quantum key exchange; all other cryptography is ring's")]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Creates a client session. Sessions share no state, so a forked process inherits no held lock and no session ticket.
 pub(super) fn client() -> Result<ClientConnection, Error> {
-    let provider = ring::default_provider();
+    let provider = crypto_provider();
     let verifier = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
     // Allow only TLS 1.3, because in older versions the exported channel binding is not unique to a session.
     let builder = ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[&version::TLS13])?;
@@ -33,7 +39,7 @@ pub(super) fn check_chain(chain: &[CertificateDer<'_>], authorities: &[u8]) -> R
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authorities).map_while(Result::ok));
     roots.roots.retain(|root| root.subject.windows(AUTHORITY_NAME.len()).any(|text| text == AUTHORITY_NAME));
     let server = chain.first().ok_or(Error::NoCertificatesPresented)?.try_into()?;
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = crypto_provider().signature_verification_algorithms.all;
     verify_server_cert_signed_by_trust_anchor(&server, &roots, &[], UnixTime::now(), algorithms)
 }
 

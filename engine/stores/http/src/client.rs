@@ -35,6 +35,10 @@ const USER_AGENT: &str = concat!("citius/", env!("CARGO_PKG_VERSION"));
 /// connections with a TCP reset.
 pub fn client_builder() -> reqwest::ClientBuilder {
     // This fails only if a provider is already installed, which is fine.
+    #[expect(
+        deprecated,
+        reason = "rustls prefers aws-lc, for post-quantum key exchange; all other cryptography is ring's"
+    )]
     drop(rustls::crypto::ring::default_provider().install_default());
     Client::builder().connector_layer(MapResponseLayer::new(reset_on_close))
 }
@@ -70,7 +74,7 @@ pub fn client(
     };
     let mut proxies = Matcher::from_env();
     if let Some(url) = text(Key::ProxyUrl) {
-        proxies = Matcher::builder().all(url.as_str()).no(text(Key::ProxyExcludes).unwrap_or_default()).build();
+        proxies = Matcher::builder().all(url.as_str()).no(text(Key::ProxyExcludes).unwrap_or_default()).build_lossy();
         let excluded = text(Key::ProxyExcludes).and_then(|hosts| NoProxy::from_string(&hosts));
         builder = builder.proxy(Proxy::all(url).map_err(failed)?.no_proxy(excluded));
         if let Some(pem) = text(Key::ProxyCaCertificate) {

@@ -143,7 +143,7 @@ fn root_of(text: &str) -> Option<String> {
     loop {
         match reader.read_event().ok()? {
             Event::Start(root) | Event::Empty(root) => {
-                return Some(String::from_utf8_lossy(root.local_name().as_ref()).into_owned());
+                return Some(root.local_name().as_ref().to_owned());
             }
             Event::Eof => return None,
             _ => {}

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use tempfile::TempDir;
 
-/// Compilers with flags, as C99 and as C++17.
-const LANGUAGES: [&[&str]; 2] = [&["cc", "-std=c99"], &["c++", "-std=c++17", "-xc++"]];
+/// Compilers with flags, as C23 and as C++23.
+const LANGUAGES: [&[&str]; 2] = [&["cc", "-std=c23"], &["c++", "-std=c++23", "-xc++"]];
 const WARNINGS: [&str; 4] = ["-Wall", "-Wextra", "-Werror", "-pedantic"];
 
 /// The beginning and end of a program around a shorter example of the guide.

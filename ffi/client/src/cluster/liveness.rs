@@ -43,7 +43,7 @@ impl Liveness {
 
     /// Keeps the probes of a hung worker going, because reads still want it.
     pub(crate) fn note_passed_by(&self) {
-        let _ = self.probes_left.fetch_update(Relaxed, Relaxed, |left| (left > 0).then_some(PROBES_MAX));
+        let _ = self.probes_left.try_update(Relaxed, Relaxed, |left| (left > 0).then_some(PROBES_MAX));
     }
 
     /// Runs beside a request to the shard `peer`, and returns if its worker is hung.

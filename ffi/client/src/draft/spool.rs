@@ -495,7 +495,7 @@ fn total(ranges: &RangeSet<u64>) -> u64 {
 
 /// Adds `bytes` to `used`, unless the sum would exceed `limit`. Returns whether they were added.
 fn take(used: &AtomicU64, bytes: u64, limit: u64) -> bool {
-    used.fetch_update(Relaxed, Relaxed, |used| Some(used + bytes).filter(|sum| *sum <= limit)).is_ok()
+    used.try_update(Relaxed, Relaxed, |used| Some(used + bytes).filter(|sum| *sum <= limit)).is_ok()
 }
 
 #[cfg(test)]

@@ -121,8 +121,7 @@ class Unclosed:
             has_ended = thread == threading.main_thread().ident and _outermost_code(frame) is not program
             if has_ended or not self._is_pending or not threading.main_thread().is_alive():
                 return
-            # Python 3.11 gives a tuple, and later versions the exception.
-            if sys._current_exceptions().get(thread) in (None, (None, None, None)):
+            if sys._current_exceptions().get(thread) is None:
                 return self.publish()
 
 

@@ -34,7 +34,7 @@ impl Calls {
         for name in routes.real_names().filter(|name| is_wanted(name)) {
             times.entry(name.to_owned()).or_insert(0);
         }
-        let bucket = |(name, ms)| Bucket { name: Some(name), creation_date: Some(timestamp(ms)), bucket_region: None };
+        let bucket = |(name, ms)| Bucket { name: Some(name), creation_date: Some(timestamp(ms)), ..Default::default() };
         let mut buckets = Vec::from_iter(times.into_iter().map(bucket));
         let continuation_token = buckets.get(count_max).and_then(|_| buckets[count_max - 1].name.clone());
         buckets.truncate(count_max);
@@ -69,7 +69,7 @@ impl Calls {
                 made => made?,
             }
         }
-        Ok(CreateBucketOutput { location: Some(path.into_string()) })
+        Ok(CreateBucketOutput { location: Some(path.into_string()), ..Default::default() })
     }
 
     pub(super) async fn delete_bucket(&self, input: DeleteBucketInput) -> Result<DeleteBucketOutput> {

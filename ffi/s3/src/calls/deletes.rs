@@ -72,7 +72,7 @@ impl Calls {
         }
         stream::iter(emptied).for_each_concurrent(DELETES_IN_FLIGHT_MAX, |directory| self.prune(directory)).await;
         Ok(S3Response::new(DeleteObjectsOutput {
-            deleted: Some(deleted).filter(|_| input.delete.quiet != Some(true)),
+            deleted: (input.delete.quiet != Some(true)).then_some(deleted),
             errors: Some(errors),
             request_charged: None,
         }))

@@ -25,7 +25,6 @@ use http::header;
 use s3s::Body;
 use s3s::dto::{
     self, ETag, ETagCondition, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, Timestamp,
-    TimestampFormat,
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -113,7 +112,7 @@ macro_rules! describe {
             content_encoding: property("content-encoding"),
             content_language: property("content-language"),
             content_type: property("content-type").or_else(|| Some(CONTENT_TYPE_DEFAULT.to_owned())),
-            expires: property("expires").and_then(|date| Timestamp::parse(TimestampFormat::HttpDate, &date).ok()),
+            expires: property("expires"),
             metadata: Some($object.user_metadata()),
             storage_class: property(STORAGE_CLASS).map(Into::into),
             version_id: $object.version_id.clone(),

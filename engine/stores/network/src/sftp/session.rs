@@ -129,13 +129,11 @@ impl Session {
     }
 
     async fn begin(target: &Arc<Target>, stream: TcpStream) -> Result<Self> {
-        let mut config = client::Config {
-            window_size: WINDOW_BYTES,
-            maximum_packet_size: PACKET_BYTES,
-            keepalive_interval: Some(KEEPALIVE_INTERVAL),
-            keepalive_max: KEEPALIVES_UNANSWERED_MAX,
-            ..client::Config::default()
-        };
+        let mut config = client::Config::default();
+        config.window_size = WINDOW_BYTES;
+        config.maximum_packet_size = PACKET_BYTES;
+        config.keepalive_interval = Some(KEEPALIVE_INTERVAL);
+        config.keepalive_max = KEEPALIVES_UNANSWERED_MAX;
         config.preferred.key = target.host_key_algorithms(&config.preferred.key);
         let host = HostVerifier { target: Arc::clone(target) };
         let mut ssh = client::connect_stream(Arc::new(config), stream, host).await.map_err(|error| error.0)?;

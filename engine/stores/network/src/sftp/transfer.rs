@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::{Stream, StreamExt, stream};
+use russh_sftp::protocol::SftpHandle;
 use russh_sftp::{
     client::error::Error as SftpError,
     protocol::{OpenFlags, StatusCode},
@@ -27,12 +28,12 @@ const COPY_BYTES_MAX: u64 = 8 << 20;
 /// An open file or directory on the server. Dropping it closes it.
 pub(super) struct OpenHandle {
     session: Arc<Session>,
-    name: String,
+    name: SftpHandle,
     is_closed: bool,
 }
 
 impl OpenHandle {
-    pub(super) fn new(session: Arc<Session>, name: String) -> Self {
+    pub(super) fn new(session: Arc<Session>, name: SftpHandle) -> Self {
         Self { session, name, is_closed: false }
     }
 
@@ -40,7 +41,7 @@ impl OpenHandle {
         &self.session
     }
 
-    pub(super) fn name(&self) -> String {
+    pub(super) fn name(&self) -> SftpHandle {
         self.name.clone()
     }
 
@@ -194,7 +195,8 @@ impl Sink for Writer {
 
 /// The body of a `copy-data` request: copies bytes between two open files, at the same offset.
 fn copy_data(from: &OpenHandle, to: &OpenHandle, offset: u64, bytes: u64) -> Vec<u8> {
-    let text = |handle: &OpenHandle| [&(handle.name.len() as u32).to_be_bytes(), handle.name.as_bytes()].concat();
+    let text =
+        |handle: &OpenHandle| [&(handle.name.as_bytes().len() as u32).to_be_bytes(), handle.name.as_bytes()].concat();
     [text(from), offset.to_be_bytes().into(), bytes.to_be_bytes().into(), text(to), offset.to_be_bytes().into()]
         .concat()
 }

@@ -188,7 +188,7 @@ impl Protocol for Fake {
     async fn rename(&self, from: &str, to: &str, replace: bool) -> Result<()> {
         self.call(|disk| {
             let miss = |left: u64| left.checked_sub(1);
-            let is_not_found = self.false_not_found.fetch_update(Ordering::Relaxed, Ordering::Relaxed, miss).is_ok();
+            let is_not_found = self.false_not_found.try_update(Ordering::Relaxed, Ordering::Relaxed, miss).is_ok();
             if is_not_found || !disk.contains_key(parent_of(to)) {
                 return missing(to);
             }

@@ -17,7 +17,7 @@ pub(super) const BODY: &str = concat!(
 );
 /// Bytes of the response about one file.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-const RESPONSE: &[u8] = b"response";
+const RESPONSE: &str = "response";
 
 /// One response: a file or directory at a URL path.
 #[derive(Debug, PartialEq)]
@@ -97,7 +97,7 @@ impl MultistatusParser {
                 return None;
             };
             let name = self.buffer[start..start + len].trim_ascii_end();
-            if name.rsplit(|byte| *byte == b':').next() == Some(RESPONSE) {
+            if name.rsplit(|byte| *byte == b':').next() == Some(RESPONSE.as_bytes()) {
                 return Some(start + len + 1);
             }
             from = start + len + 1;
@@ -119,7 +119,7 @@ struct Properties {
 /// Parses one response; `None` if it reports that the file does not exist.
 fn parse_response(xml: &[u8]) -> Result<Option<Resource>, String> {
     // Skips the elements before the response, which are not closed within these bytes.
-    let start = xml.windows(RESPONSE.len()).position(|bytes| bytes == RESPONSE).unwrap_or(0);
+    let start = xml.windows(RESPONSE.len()).position(|bytes| bytes == RESPONSE.as_bytes()).unwrap_or(0);
     let start = xml[..start].iter().rposition(|byte| *byte == b'<').unwrap_or(0);
     let mut reader = Reader::from_reader(&xml[start..]);
     let mut href = String::new();
@@ -133,27 +133,27 @@ fn parse_response(xml: &[u8]) -> Result<Option<Resource>, String> {
             Event::Start(element) => {
                 text.clear();
                 match element.local_name().as_ref() {
-                    b"propstat" => (properties, is_good, in_propstat) = (Properties::default(), true, true),
-                    b"collection" => properties.is_collection = true,
+                    "propstat" => (properties, is_good, in_propstat) = (Properties::default(), true, true),
+                    "collection" => properties.is_collection = true,
                     _ => {}
                 }
             }
-            Event::Empty(element) if element.local_name().as_ref() == b"collection" => properties.is_collection = true,
-            Event::Text(part) => text.push_str(&part.decode().map_err(|error| error.to_string())?),
-            Event::CData(part) => text.push_str(&part.decode().map_err(|error| error.to_string())?),
+            Event::Empty(element) if element.local_name().as_ref() == "collection" => properties.is_collection = true,
+            Event::Text(part) => text.push_str(&part),
+            Event::CData(part) => text.push_str(&part),
             Event::GeneralRef(entity) => text.push(resolve_entity(&entity)?),
             Event::End(element) => match element.local_name().as_ref() {
-                b"href" if !in_propstat => href = url_path(text.trim()),
-                b"getcontentlength" => properties.len = text.trim().parse().ok(),
-                b"getlastmodified" => properties.mtime_ns = parse_http_date(text.trim()),
-                b"getetag" => properties.tag = tag_text(text.trim()).to_owned(),
-                b"status" => {
+                "href" if !in_propstat => href = url_path(text.trim()),
+                "getcontentlength" => properties.len = text.trim().parse().ok(),
+                "getlastmodified" => properties.mtime_ns = parse_http_date(text.trim()),
+                "getetag" => properties.tag = tag_text(text.trim()).to_owned(),
+                "status" => {
                     is_good = text.split_whitespace().nth(1) == Some("200");
                     if !in_propstat && !is_good {
                         return Ok(None);
                     }
                 }
-                b"propstat" => {
+                "propstat" => {
                     if is_good {
                         found = Some(std::mem::take(&mut properties));
                     }
@@ -190,12 +190,12 @@ fn resolve_entity(entity: &quick_xml::events::BytesRef<'_>) -> Result<char, Stri
         return Ok(character);
     }
     match entity.as_ref() {
-        b"amp" => Ok('&'),
-        b"lt" => Ok('<'),
-        b"gt" => Ok('>'),
-        b"quot" => Ok('"'),
-        b"apos" => Ok('\''),
-        other => Err(format!("it contains the unknown entity \"{}\"", String::from_utf8_lossy(other))),
+        "amp" => Ok('&'),
+        "lt" => Ok('<'),
+        "gt" => Ok('>'),
+        "quot" => Ok('"'),
+        "apos" => Ok('\''),
+        other => Err(format!("it contains the unknown entity \"{other}\"")),
     }
 }
 

@@ -409,7 +409,7 @@ pub trait Protocol: Send + Sync {
     /// # Errors
     /// `Conflict` if the store has found another version.
     async fn delete_seen(&self, key: &str, version: &str) -> Result<()> {
-        self.delete(key, Some(version).filter(|_| self.rules().replace == ConditionalWrite::Atomic)).await
+        self.delete(key, (self.rules().replace == ConditionalWrite::Atomic).then_some(version)).await
     }
 
     /// Deletes keys with their versions like [`Protocol::delete_seen`], at most [`Rules::delete_keys_max`] with one

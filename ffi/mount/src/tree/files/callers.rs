@@ -158,7 +158,7 @@ impl Vfs {
         let permissions = |metadata: Metadata| (metadata.mode, metadata.uid, metadata.gid, metadata.has_acl);
         let is_overtaken = node.changed_at > asked_at && permissions(metadata) != permissions(node.record.metadata);
         node.observe(info, metadata);
-        node.observed_at = Some(asked_at).filter(|_| info.own.link.is_none());
+        node.observed_at = info.own.link.is_none().then_some(asked_at);
         if metadata.kind() == FileType::Directory {
             node.compared_at = Some(self.now());
         }

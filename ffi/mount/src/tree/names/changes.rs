@@ -400,7 +400,7 @@ impl Vfs {
             // resent after a restart, the previous server process may have deleted the file for this same call. In that
             // case return the file, so that the caller marks it as deleted.
             let is_gone = file.tracked()?.path().is_none();
-            return Ok(Some(file).filter(|_| change.has_reached(0) && is_gone));
+            return Ok((change.has_reached(0) && is_gone).then_some(file));
         }
         file.announce_permissions().await?;
         if file.record()?.backing.is_none() && file.open.is_some() {
