@@ -2,7 +2,7 @@
 
 needs() {
     need_java
-    need_servers seaweedfs
+    need_servers seaweedfs java17
 }
 
 run() {

@@ -29,7 +29,7 @@
         <dependency>
             <groupId>org.apache.hadoop</groupId>
             <artifactId>hadoop-mapreduce-examples</artifactId>
-            <version>3.4.2</version>
+            <version>3.4.3</version>
             <exclusions>
                 <exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion>
             </exclusions>
@@ -42,7 +42,7 @@
         <dependency>
             <groupId>org.junit.platform</groupId>
             <artifactId>junit-platform-console-standalone</artifactId>
-            <version>1.14.5</version>
+            <version>6.1.3</version>
         </dependency>
     </dependencies>
 </project>

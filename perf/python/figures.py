@@ -284,7 +284,7 @@ class Round:
             try:
                 with mount as top:
                     yield top
-            except (Exception, SystemExit):
+            except Exception, SystemExit:
                 sys.stderr.write(Path(log.name).read_text())
                 raise
 

@@ -18,7 +18,7 @@
         <dependency>
             <groupId>org.apache.lucene</groupId>
             <artifactId>lucene-core</artifactId>
-            <version>9.12.1</version>
+            <version>10.6.1</version>
         </dependency>
     </dependencies>
 </project>

@@ -53,7 +53,7 @@ fn serve_connection(mut stream: impl Read + Write, set: &[u8]) -> Result<()> {
         let complete = received / REQUEST_BYTES;
         let mut heads = [[0; REPLY_HEAD_BYTES]; BATCH_REPLIES_MAX];
         let mut ranges = [&[][..]; BATCH_REPLIES_MAX];
-        for (i, request) in requests[..complete * REQUEST_BYTES].as_chunks::<REQUEST_BYTES>().0.enumerate() {
+        for (i, request) in requests[..complete * REQUEST_BYTES].as_chunks::<REQUEST_BYTES>().0.iter().enumerate() {
             let (range, head) = request.split_at(8);
             ranges[i] =
                 range_of(set, u64_at(range, 0), u32_at(head, 0)).context("the range is not in the working set")?;

@@ -3,7 +3,7 @@
     <modelVersion>4.0.0</modelVersion>
     <groupId>org.citius.tests</groupId>
     <artifactId>yarn</artifactId>
-    <version>3.4.2</version>
+    <version>3.5.0</version>
     <dependencies>
         <dependency>
             <groupId>org.apache.hadoop</groupId>

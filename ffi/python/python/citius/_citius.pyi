@@ -1,11 +1,11 @@
 """The native part of the package. Programs import `citius` instead."""
 
 import builtins
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Buffer, Callable, Generator, Sequence
 from typing import Any, final
 
 from _typeshed import StrPath
-from typing_extensions import Buffer, disjoint_base
+from typing_extensions import disjoint_base
 
 __all__ = [
     "Bulk",

@@ -54,7 +54,7 @@ class AsyncCitiusFileSystem(CitiusFileSystem, AsyncFileSystem):
     async def _has_type(self, path, *types):
         try:
             return (await self._info(path))["type"] in types
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
 
     async def _exists(self, path, **kwargs):

@@ -57,7 +57,7 @@ def local_mode(path: str) -> int | None:
 
 
 def put(fs: AbstractFileSystem, pairs: list[Step], callback: Callback, overwrite: bool) -> None:
-    def read(source: str, target: str) -> Generator[bytes, None, None]:
+    def read(source: str, target: str) -> Generator[bytes]:
         with callback.branched(source, target) as progress, open(source, "rb") as file:
             progress.set_size(os.fstat(file.fileno()).st_size)
             release_path(target, "wb")
@@ -86,7 +86,7 @@ def get(
     callback: Callback,
     open_target: Callable[[str, int | None], AbstractContextManager[BinaryIO]],
 ) -> None:
-    def write(source: str, target: str) -> Generator[int | None, Any, None]:
+    def write(source: str, target: str) -> Generator[int | None, Any]:
         size = yield _size(found[source])
         with callback.branched(source, target) as progress, open_target(target, mode_of(source)) as file:
             progress.set_size(size)

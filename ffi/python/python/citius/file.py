@@ -75,7 +75,7 @@ class File(io.RawIOBase):
     def __repr__(self) -> str:
         return f"<citius.File {self.name} in mode {self.mode!r}>"
 
-    def __enter__(self) -> "File":
+    def __enter__(self) -> File:
         if self._writer is not None:
             self._unclosed.block_thread = threading.get_ident()
         return super().__enter__()

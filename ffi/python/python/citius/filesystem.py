@@ -147,7 +147,7 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
         """The type of an entry, or None if there is none. Other failures are raised."""
         try:
             return self.info(path)["type"]
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
 
     def walk(self, path, maxdepth=None, topdown=True, on_error=None, **kwargs):

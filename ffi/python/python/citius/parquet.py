@@ -29,14 +29,14 @@ SCAN_TIMEOUT = 1.0
 class Scan:
     """The columns that are read from the files of a directory. Threads may race here, which costs only a fetch."""
 
-    last: "Scan | None" = None
+    last: Scan | None = None
 
     def __init__(self, directory: str):
         self.directory, self.waited_at = directory, 0.0
         self.columns: frozenset[int] = frozenset()
 
     @classmethod
-    def running_in(cls, directory: str) -> "Scan | None":
+    def running_in(cls, directory: str) -> Scan | None:
         scan = cls.last
         return (
             scan if scan and scan.directory == directory and time.monotonic() < scan.waited_at + SCAN_TIMEOUT else None
@@ -100,7 +100,7 @@ class ArrowReader:
         (footer,) = self._reader.read_ranges([(self._size - length, length)])
         try:
             metadata = pyarrow.parquet.read_metadata(pyarrow.BufferReader(footer))
-        except (pyarrow.ArrowException, OSError):
+        except pyarrow.ArrowException, OSError:
             return []
         # Skip files with encrypted columns, which are recognized by a signature at the end of the footer.
         is_plain = metadata.serialized_size == length - TRAILER_BYTES

@@ -82,6 +82,6 @@ def _resolve(addresses: set[str]) -> set[tuple]:
         host, _, port = address.rpartition(":")
         try:
             found.update(entry[4] for entry in socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM))
-        except (socket.gaierror, UnicodeError):
+        except socket.gaierror, UnicodeError:
             pass
     return found
