@@ -3,7 +3,7 @@
     <modelVersion>4.0.0</modelVersion>
     <groupId>org.citius.tests</groupId>
     <artifactId>s3proxy</artifactId>
-    <version>4.4.0</version>
+    <version>4.1.0</version>
     <dependencies>
         <dependency>
             <groupId>org.gaul</groupId>

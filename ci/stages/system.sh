@@ -12,6 +12,7 @@ needs() {
 
 run() {
     local status=0
+    build_crates -p citius-c
     with_clippy cargo test --quiet --locked --no-run "${targets[@]}" "${features[@]}"
     run_nextest "($(programs_beyond_quick)) & not ($store_tests)" "$(target_directory)/debug/with-bucket" || status=$?
     CITIUS_IO_ENGINE=epoll run_nextest "$engine_tests" || status=$?

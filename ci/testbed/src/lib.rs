@@ -11,7 +11,7 @@
 //! | `fault.rs` | [`FaultyStore`]: wraps a store and injects faults |
 //! | `split.rs` | [`SplitStore`]: writes through one store and reads through another |
 //! | `fuse.rs` | [`FuseFolder`]: a mounted file system that can stop answering |
-//! | `process.rs` | runs a test in its own process |
+//! | `process.rs` | runs a test in its own process, and finds the built programs |
 //! | `with_bucket.rs` | the program that shares one S3 server among test processes |
 //! | `run_conformance.rs` | the program that runs the conformance suite on a user's own store |
 //! | `record.rs` | records suite results for ci/record/under-stores.md |
@@ -41,7 +41,7 @@ pub use conformance::{Outcome, OwnDirectory, Point, Report, conformance, conform
 pub use fault::{Fault, FaultyStore, Operation};
 pub use fuse::FuseFolder;
 pub use memory::MemoryStore;
-pub use process::{is_subprocess, run_in_subprocess};
+pub use process::{build_dir, is_subprocess, run_in_subprocess};
 pub use record::{RECORD_DIR_VARIABLE, Suite, SuiteResult};
 pub use split::SplitStore;
 

@@ -4,8 +4,19 @@
 use std::{
     env,
     ffi::OsStr,
+    path::PathBuf,
     process::{Command, Stdio},
 };
+
+/// The folder in which `cargo build` has put the binary `citius` and the libraries, for the profile of this test.
+///
+/// # Panics
+/// If the binary has not been built.
+pub fn build_dir() -> PathBuf {
+    let test = env::current_exe().expect("path of this test program");
+    let folder = test.ancestors().find(|folder| folder.join("citius").is_file());
+    folder.expect("run `cargo build -p citius -p citius-c` first").to_owned()
+}
 
 /// Tells the child process which test it was started for.
 const TEST_VARIABLE: &str = "CITIUS_TEST_ALONE";

@@ -54,7 +54,7 @@
         <dependency>
             <groupId>org.apache.paimon</groupId>
             <artifactId>paimon-bundle</artifactId>
-            <version>2.1.1</version>
+            <version>2.1.0</version>
         </dependency>
         <dependency>
             <groupId>org.apache.parquet</groupId>

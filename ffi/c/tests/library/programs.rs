@@ -1,6 +1,7 @@
 //! C programs, compiled against an installed library and run: the examples, and those of the guide `docs/libraries.md`.
 
-use crate::server::{Server, build_dir, pattern, put};
+use crate::server::{Server, pattern, put};
+use citius_testbed::build_dir;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

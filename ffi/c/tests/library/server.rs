@@ -21,27 +21,11 @@ pub(crate) struct Server {
     _ports: Ports<2>,
 }
 
-/// The folder in which cargo has put the tests of this run, and the library beside them.
-pub(crate) fn build_dir() -> PathBuf {
-    std::env::current_exe().unwrap().parent().unwrap().to_owned()
-}
-
-/// The binary that cargo has built together with these tests.
-fn binary() -> PathBuf {
-    let path = build_dir().parent().unwrap().join("citius");
-    assert!(
-        path.is_file(),
-        "these tests start {}, which does not exist: run `cargo build -p citius --bin citius` first",
-        path.display()
-    );
-    path
-}
-
 impl Server {
     pub(crate) fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("folder")).unwrap();
-        let mut command = Command::new(binary());
+        let mut command = Command::new(citius_testbed::build_dir().join("citius"));
         for name in ["CITIUS_HOME", "CITIUS_MASTER", "CITIUS_TOKEN_FILE", "CITIUS_LOG"] {
             command.env_remove(name);
         }

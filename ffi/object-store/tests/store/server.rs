@@ -24,10 +24,7 @@ pub(crate) struct Server {
 
 /// `CITIUS_TEST_BIN`, or the binary that cargo has built together with these tests.
 fn binary() -> PathBuf {
-    let built = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("citius");
-    let path = std::env::var_os("CITIUS_TEST_BIN").map_or_else(built, PathBuf::from);
-    assert!(path.is_file(), "{} does not exist: run `cargo build -p citius --bin citius` first", path.display());
-    path
+    std::env::var_os("CITIUS_TEST_BIN").map_or_else(|| citius_testbed::build_dir().join("citius"), PathBuf::from)
 }
 
 impl Server {
