@@ -77,7 +77,7 @@ struct EdgeKind {
 impl Metadata {
     pub(crate) fn load(root: &Path) -> Result<Self> {
         let output = Command::new("cargo")
-            .args(["metadata", "--format-version", "1"])
+            .args(["metadata", "--format-version", "1", "--filter-platform", "host-tuple"])
             .current_dir(root)
             .output()
             .context("cannot run cargo metadata: install cargo")?;

@@ -16,6 +16,7 @@ use peer::{Peer, put_of};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ffi::c_void;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
@@ -67,7 +68,7 @@ static COUNTING: Counting = Counting;
 /// # Safety
 /// As in C: both ranges are valid and do not overlap.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memcpy(to: *mut u8, from: *const u8, length: usize) -> *mut u8 {
+unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, length: usize) -> *mut c_void {
     // SAFETY: memmove has weaker requirements.
     unsafe { memmove(to, from, length) }
 }
@@ -77,7 +78,7 @@ unsafe extern "C" fn memcpy(to: *mut u8, from: *const u8, length: usize) -> *mut
 /// # Safety
 /// As in C: both ranges are valid.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memmove(to: *mut u8, from: *const u8, length: usize) -> *mut u8 {
+unsafe extern "C" fn memmove(to: *mut c_void, from: *const c_void, length: usize) -> *mut c_void {
     if length >= PAYLOAD_BYTES_MIN && OWN.get() != 0 && OWN.get() == COUNTED_THREAD.load(Ordering::Relaxed) {
         COPIED_BYTES.fetch_add(length as u64, Ordering::Relaxed);
     }
@@ -86,7 +87,7 @@ unsafe extern "C" fn memmove(to: *mut u8, from: *const u8, length: usize) -> *mu
         let at = if is_forward { i } else { length - 1 - i };
         // Volatile, because the compiler would otherwise turn the loop into a call of memmove.
         // SAFETY: `at` is below the length, for which the caller vouches.
-        unsafe { to.add(at).write_volatile(from.add(at).read_volatile()) };
+        unsafe { to.cast::<u8>().add(at).write_volatile(from.cast::<u8>().add(at).read_volatile()) };
     }
     to
 }

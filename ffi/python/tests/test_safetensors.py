@@ -95,7 +95,7 @@ def test_refuses_what_the_library_refuses(client, folder):
         (b"\xff" * 20, "20 bytes"),
         (encode(b"[]"), "not an object"),
         (encode(b"{"), "Expecting"),
-        (encode(b"[" * 100_000), "recursion"),
+        (encode(b"[" * 100_000), "while decoding a JSON array"),
         (encode({"a": {"dtype": "F32", "shape": [1]}}), "no valid offsets"),
         (encode({"a": {"dtype": "F32", "shape": [1], "data_offsets": [0, 4]}}), "after the file"),
         (encode({"a": {"dtype": "F32", "shape": [2], "data_offsets": [0, 4]}}, b"1234"), "invalid offsets"),

@@ -146,6 +146,7 @@ def test_forked_child_leaves_the_file_to_its_parent(client, path, run):
     ended = run("""
 file = fs.open(path, "wb")
 file.write(b"n")
+import warnings; warnings.filterwarnings("ignore", ".*multi-threaded")
 if not os.fork():
     sys.exit()
 assert os.wait()[1] == 0 and not fs.exists(path)

@@ -118,6 +118,10 @@ impl Decoder {
         let mut config = S3Config::default();
         (config.xml_max_body_size, config.post_object_max_file_size) = (XML_BYTES_MAX, FORM_BYTES_MAX as u64 / 2);
         (config.form_max_field_size, config.form_max_fields_size) = (BUFFER_BYTES_MAX, 2 * BUFFER_BYTES_MAX);
+        // boto3 presigns with version 2 by default.
+        config.enable_sig_v2 = true;
+        // A body is streamed, so its size needs no limit here.
+        config.put_object_max_size = None;
         builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
         builder.set_auth(keys);
         builder.set_access(access);

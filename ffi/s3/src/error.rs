@@ -67,7 +67,12 @@ impl From<citius_wire::Failure> for Error {
 impl From<Error> for S3Error {
     fn from(error: Error) -> Self {
         let error = match error {
-            Error::Refused(error) => return error,
+            Error::Refused(mut error) => {
+                if let Some(message) = error.message().map(printable) {
+                    error.set_message(message);
+                }
+                return error;
+            }
             Error::Cluster(error) => error,
         };
         let code = match error.status() {
@@ -89,7 +94,11 @@ impl From<Error> for S3Error {
         if code.status_code().is_some_and(|status| status.is_server_error()) {
             tracing::warn!(%error, "an S3 request has failed");
         }
-        // XML cannot hold control characters.
-        Self::with_message(code, error.to_string().replace(char::is_control, "?"))
+        Self::with_message(code, printable(&error.to_string()))
     }
+}
+
+/// XML cannot hold control characters.
+fn printable(message: &str) -> String {
+    message.replace(char::is_control, "?")
 }

@@ -70,10 +70,10 @@ def test_a_carriage_return_stays_one_in_every_answer(here: Place) -> None:
 
 @on_a_folder
 def test_characters_that_xml_lacks_are_never_sent_as_they_are(here: Place) -> None:
-    name = "a\x01\uffff"
+    name = "a\x01\uffff#x1;"
     upload = {**here.at(name), "UploadId": here.s3.create_multipart_upload(**here.at(name))["UploadId"]}
     part = {"PartNumber": 1, "ETag": here.s3.upload_part(**upload, PartNumber=1, Body=b"x")["ETag"]}
     here.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
     assert here.names() == [name]
-    assert re.findall(b"<Key>.*?/(.*?)</Key>", ask(here, prefix=here.prefix)) == [b"a&#x1;&#xffff;"]
+    assert re.findall(b"<Key>.*?/(.*?)</Key>", ask(here, prefix=here.prefix)) == [b"a&#x1;&#xffff;#x1;"]
     assert error_of(here.put, f"{name}/below") == "InvalidRequest"

@@ -180,6 +180,7 @@ impl Workload {
         self.count_step();
     }
 
+    #[expect(clippy::result_large_err)]
     async fn put(&self, name: &str, len: usize, seed: u64) -> Result<(), (Error, Option<StagedRecord>)> {
         let mut id = [7; 16];
         id[8..].copy_from_slice(&seed.to_be_bytes());

@@ -85,14 +85,14 @@ impl Machine for CheckingMachine {
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let numbers: Vec<u64> = bytes.chunks_exact(8).map(|n| u64::from_le_bytes(n.try_into().unwrap())).collect();
+        let numbers: Vec<u64> = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
         let [digest, applied, has_last, index, slot, term, time_ms, clients @ ..] = &numbers[..] else {
             return Err(io::Error::from(io::ErrorKind::InvalidData));
         };
         (self.digest, self.applied) = (*digest, *applied);
         let last = Position { index: *index, slot: *slot as u32, term: *term, time_ms: *time_ms };
         self.last = (*has_last == 1).then_some(last);
-        self.clients = clients.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+        self.clients = clients.as_chunks().0.iter().map(|&[client, last]| (client, last)).collect();
         Ok(())
     }
 }

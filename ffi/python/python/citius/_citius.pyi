@@ -203,12 +203,13 @@ class Lineage:
         """The end of what the latest run printed."""
 
 @final
-class MappedFile(Buffer):
+class MappedFile:
     """A whole file in read-only memory, which all processes of the machine share.
 
     The memory stays valid as long as this object or any buffer, array or tensor made of it exists.
     """
 
+    def __buffer__(self, flags: int, /) -> memoryview: ...
     def __len__(self) -> int: ...
 
 @final
