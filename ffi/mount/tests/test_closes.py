@@ -3,6 +3,7 @@
 import collections
 import concurrent.futures
 import contextlib
+import ctypes
 import dataclasses
 import errno
 import http.client
@@ -88,6 +89,10 @@ def gate(bucket, cluster, directory, fuse):
         gate.shutdown()
 
 
+# Portable builds of Python lack this flag, and the call that takes it.
+RWF_DSYNC = 2
+
+
 @on_a_folder
 @pytest.mark.parametrize(
     ("flags", "flags_of_write"),
@@ -95,12 +100,14 @@ def gate(bucket, cluster, directory, fuse):
         (os.O_WRONLY | os.O_DSYNC, 0),
         (os.O_WRONLY | os.O_SYNC | os.O_APPEND, 0),
         (os.O_RDWR | os.O_DSYNC, 0),
-        (os.O_WRONLY, os.RWF_DSYNC),
+        (os.O_WRONLY, RWF_DSYNC),
     ],
 )
 def test_a_synchronous_write_is_stored_when_it_returns(here, stored, flags, flags_of_write):
     with open(os.open(here / "f", flags | os.O_CREAT), "wb", buffering=0) as file:
-        os.pwritev(file.fileno(), [b"new"], 0, flags_of_write)
+        content = ctypes.create_string_buffer(b"new")
+        vector = (ctypes.c_size_t * 2)(ctypes.addressof(content), 3)
+        assert ctypes.CDLL(None).pwritev2(file.fileno(), vector, 1, ctypes.c_long(0), flags_of_write) == 3
         assert (stored() / "f").read_bytes() == b"new"
 
 

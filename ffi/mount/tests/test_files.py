@@ -203,7 +203,8 @@ def test_the_store_copies_and_extended_attributes_show_and_pin_the_cache(here):
 
     (here / "f").write_bytes(random.randbytes(2 * MIB))
     with open(here / "f") as source, open(here / "g", "x") as target:
-        assert os.copy_file_range(source.fileno(), target.fileno(), 1 << 40) == 2 * MIB
+        copy = ctypes.CDLL(None).copy_file_range
+        assert copy(source.fileno(), None, target.fileno(), None, ctypes.c_size_t(1 << 40), 0) == 2 * MIB
     assert shown("g") == [0, 1, 0]
     os.setxattr(here / "g", "user.citius.pinned", b"1")
     assert (here / "g").read_bytes() == (here / "f").read_bytes()

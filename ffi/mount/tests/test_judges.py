@@ -12,7 +12,7 @@ from conftest import on_a_folder
 HERE = Path(__file__).parent
 PJDFSTEST_CASES = 398
 # Parts of the names of the cases about permissions, and how many of these need no special file and no hard link.
-PERMISSION_PATTERNS, PERMISSION_CASES = ["chmod::", "chown::", "perm", "uid_gid", "nobody", "owner", "_fail"], 49
+PERMISSION_PATTERNS, PERMISSION_CASES = ["chmod::", "chown::", "perm", "uid_gid", "nobody", "owner", "_fail"], 50
 DIFFERENCES = {
     line for line in (HERE / "pjdfstest-differences.txt").read_text().splitlines() if line and not line.startswith("#")
 }
