@@ -248,7 +248,9 @@ impl Drop for Entered {
         let (sockets, timers) = {
             let waits = &mut *self.driver.waits.lock();
             let timers = (!waits.timers.is_empty()).then(|| core::mem::take(&mut waits.timers));
-            (core::mem::take(&mut waits.sockets), timers.unwrap_or_default())
+            // An empty list keeps its memory for the next call.
+            let sockets = (!waits.sockets.is_empty()).then(|| core::mem::take(&mut waits.sockets));
+            (sockets.unwrap_or_default(), timers.unwrap_or_default())
         };
         sockets.into_iter().map(|interest| interest.waker).chain(timers.into_values()).for_each(Waker::wake);
         let _ = SPARE.try_with(|spare| spare.set(Some(Arc::clone(&self.driver))));
