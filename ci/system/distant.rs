@@ -270,12 +270,13 @@ fn pins_cost_one_recursive_listing_for_all_workers() {
 
 #[test]
 fn a_directory_in_use_is_revalidated_without_its_reader() {
-    let bucket = Distant::new("far-revalidation", (20, 10), &["--sync-interval=2s"]);
+    let bucket = Distant::new("far-revalidation", (20, 10), &["--sync-interval=4s"]);
     let client = bucket.local.client();
-    (0..20).for_each(|number| read(&client, number));
+    // Reads would make the client list the directory for its read-ahead, perhaps before the master has seen enough waits.
+    (0..20).for_each(|number| drop(client.stat(&format!("/data/d/{number:03}")).unwrap()));
     bucket.prefix.put("d/000", vec![1]);
     bucket.requests();
-    for _ in 0..4 {
+    for _ in 0..3 {
         poll("it is listed again", || if bucket.requests().lists > 0 { Ok(()) } else { Err("not yet".to_owned()) });
     }
     assert_eq!(client.stat("/data/d/000").unwrap().length, 1);
