@@ -157,10 +157,10 @@ pub(crate) fn replacing(old: &[(String, String)], new: Properties) -> Vec<(Strin
         .collect()
 }
 
+/// Returns the tags of a query string, ready for a document.
 pub(crate) fn decode_tags(text: &str) -> Vec<Tag> {
     form_urlencoded::parse(text.as_bytes())
-        .into_owned()
-        .map(|(key, value)| Tag { key: Some(key), value: Some(value) })
+        .map(|(key, value)| Tag { key: Some(crate::xml::text(&key)), value: Some(crate::xml::text(&value)) })
         .collect()
 }
 
@@ -177,6 +177,9 @@ pub(crate) fn encode_tags(tags: Vec<Tag>, count_max: usize) -> Result<Option<Str
             InvalidTag,
             "up to {count_max} tags are allowed, with distinct keys of 1 to {TAG_KEY_CHARS_MAX} characters and values of up to {TAG_VALUE_CHARS_MAX}"
         ));
+    }
+    if !pairs.iter().flat_map(|(key, value)| key.chars().chain(value.chars())).all(crate::xml::is_allowed) {
+        return Err(refusal!(InvalidTag, "a tag must not contain control characters"));
     }
     Ok((count > 0).then(|| form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()))
 }

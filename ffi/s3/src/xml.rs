@@ -15,14 +15,14 @@ fn needs_reference(character: char) -> bool {
 }
 
 /// Whether XML 1.0 has a character, at least as a reference.
-fn is_allowed(character: char) -> bool {
+pub(crate) fn is_allowed(character: char) -> bool {
     !matches!(character, '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}' | '\u{fffe}' | '\u{ffff}')
 }
 
-/// Prepares a key for a document, so that [`escape`] can write the characters that XML 1.0 lacks.
-pub(crate) fn key(key: &str) -> String {
-    let mut text = String::with_capacity(key.len());
-    for character in key.chars() {
+/// Prepares a key or a tag for a document, so that [`escape`] can write the characters that XML 1.0 lacks.
+pub(crate) fn text(plain: &str) -> String {
+    let mut text = String::with_capacity(plain.len());
+    for character in plain.chars() {
         match is_allowed(character) {
             true => text.push(character),
             false => text += &format!("{REFERENCE}#x{:x};", u32::from(character)),

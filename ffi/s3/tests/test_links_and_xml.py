@@ -77,3 +77,11 @@ def test_characters_that_xml_lacks_are_never_sent_as_they_are(here: Place) -> No
     assert here.names() == [name]
     assert re.findall(b"<Key>.*?/(.*?)</Key>", ask(here, prefix=here.prefix)) == [b"a&#x1;&#xffff;#x1;"]
     assert error_of(here.put, f"{name}/below") == "InvalidRequest"
+    assert error_of(here.get, f"{name}.missing") == "NoSuchKey"
+    assert error_of(here.put, "tagged", Tagging="team=a%01") == "InvalidTag"
+
+
+@on_a_folder
+def test_an_expiry_comes_back_as_it_was_sent(here: Place) -> None:
+    here.put("f", Expires="2031-02-03T04:05:06Z")
+    assert here.head("f")["ResponseMetadata"]["HTTPHeaders"]["expires"] == "Mon, 03 Feb 2031 04:05:06 GMT"

@@ -61,12 +61,12 @@ impl Calls {
             match result.map_err(S3Error::from) {
                 Ok(directory) => {
                     emptied.insert(directory);
-                    deleted.push(DeletedObject { key: Some(crate::xml::key(&key)), version_id, ..Default::default() });
+                    deleted.push(DeletedObject { key: Some(crate::xml::text(&key)), version_id, ..Default::default() });
                 }
                 Err(error) => {
                     let code = Some(error.code().as_str().to_owned());
                     let message = error.message().map(str::to_owned);
-                    errors.push(dto::Error { key: Some(crate::xml::key(&key)), version_id, code, message });
+                    errors.push(dto::Error { key: Some(crate::xml::text(&key)), version_id, code, message });
                 }
             }
         }

@@ -57,7 +57,7 @@ impl PageRequest {
     }
 
     fn show(&self, key: &str) -> Option<String> {
-        Some(if self.is_encoded { utf8_percent_encode(key, ESCAPED).to_string() } else { crate::xml::key(key) })
+        Some(if self.is_encoded { utf8_percent_encode(key, ESCAPED).to_string() } else { crate::xml::text(key) })
     }
 
     fn delimiter(&self) -> Option<String> {
