@@ -156,6 +156,7 @@ final class MappingTests {
     private static native long lastBytesInC(long client, long file, long mapping);
 
     @Test
+    @SuppressWarnings("restricted")
     void cUsesTheHandlesOfJava() throws IOException {
         Path path = Files.write(Path.of(URI.create("citius:///shared-with-c")), new byte[] {1, 2, 3});
         Client client = Citius.client(path);
