@@ -245,14 +245,13 @@ impl Drop for Entered {
         }
         // The sockets and timers that are still registered belong to futures that outlive this `block_on` call or share
         // a socket with it. Wake those futures, so that they register with another driver.
-        let (sockets, timers) = {
+        let wakers: Vec<_> = {
             let waits = &mut *self.driver.waits.lock();
-            let timers = (!waits.timers.is_empty()).then(|| core::mem::take(&mut waits.timers));
-            // An empty list keeps its memory for the next call.
-            let sockets = (!waits.sockets.is_empty()).then(|| core::mem::take(&mut waits.sockets));
-            (sockets.unwrap_or_default(), timers.unwrap_or_default())
+            let timers = waits.timers.extract_if(.., |_, _| true).map(|(_, waker)| waker);
+            // Both lists keep their memory for the next call.
+            waits.sockets.drain(..).map(|interest| interest.waker).chain(timers).collect()
         };
-        sockets.into_iter().map(|interest| interest.waker).chain(timers.into_values()).for_each(Waker::wake);
+        wakers.into_iter().for_each(Waker::wake);
         let _ = SPARE.try_with(|spare| spare.set(Some(Arc::clone(&self.driver))));
     }
 }
