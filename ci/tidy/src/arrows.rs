@@ -5,7 +5,7 @@
 //!             engine, control ──► wire, understore        control ──► raft, state, view ──► wire
 //!             object-stores, network-stores ──► store-http ──► understore ──► wire
 //!             cli, engine, control ──► slow-log
-//!             c, python ──► client ──► wire               client, engine, control, object-stores ──► rpc ──► wire
+//!             c, python ──► client ──► wire               client, engine, control, store-http ──► rpc ──► wire
 //!             cli, engine, control, s3 ──► tls ──► rpc, wire
 //!             object-store ──► client, rpc, wire
 //!   perf, benches, ci ──► any room; nothing ──► them, but tests ──► ci/testbed, ci/features
@@ -24,7 +24,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-slow-log", &[]),
     ("citius-shares", &["citius-wire"]),
     ("citius-understore", &["citius-wire"]),
-    ("citius-store-http", &["citius-understore"]),
+    ("citius-store-http", &["citius-rpc", "citius-understore"]),
     ("citius-object-stores", &["citius-rpc", "citius-store-http", "citius-understore", "citius-wire"]),
     ("citius-network-stores", &["citius-store-http", "citius-understore", "citius-wire"]),
     ("citius-hub", &[]),
@@ -45,7 +45,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("citius-state", &["citius-wire"]),
     ("citius-view", &["citius-understore", "citius-wire"]),
     ("citius-raft", &[]),
-    ("citius-oidc", &["citius-wire"]),
+    ("citius-oidc", &["citius-rpc", "citius-wire"]),
     (
         "citius-control",
         &[

@@ -111,12 +111,7 @@ impl Provider {
     }
 
     async fn fetch_keys(&self) -> Fetched<Vec<Value>> {
-        // An error only means that rustls already has a default cryptography backend.
-        #[expect(
-            deprecated,
-            reason = "rustls prefers aws-lc, for post-quantum key exchange; all other cryptography is ring's"
-        )]
-        drop(rustls::crypto::ring::default_provider().install_default());
+        citius_rpc::install_crypto_provider();
         let mut builder = Client::builder().redirect(Policy::none()).timeout(REQUEST_TIMEOUT);
         if let Some(file) = &self.ca_file {
             builder = builder.tls_certs_only(Certificate::from_pem_bundle(&read_file(file, read_key_list).await?)?);

@@ -63,7 +63,7 @@ pub use system::{
     STOP_CHECK_INTERVAL, System, Watched, block_on, block_on_until, installed_memory, memory_budget, process_id,
     unblock, usable_memory,
 };
-pub use tls::{Route, Stream, TlsMode, TlsSession, crypto_provider};
+pub use tls::{Route, Stream, TlsMode, TlsSession, crypto_provider, install_crypto_provider};
 pub use waits::{Server, Spent, measure, note_store_wait, waiting_for};
 
 /// Makes an `async fn` return a boxed future, at the cost of one allocation for each call.

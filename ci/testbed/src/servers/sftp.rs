@@ -156,9 +156,10 @@ fn configure(folder: &TempDir, port: u16, login: LoginMethod, password: &str) ->
     let answer = |is_taken| if is_taken { "yes" } else { "no" };
     let [key, word, dialogue] =
         [LoginMethod::Key, LoginMethod::Password, LoginMethod::KeyboardInteractive].map(|way| answer(way == login));
+    let exchanges = if login == LoginMethod::Password { "diffie-hellman-group16-sha512" } else { "curve25519-sha256" };
     // StrictModes would reject the permissions of the parent folders, which are outside our control.
     let conf = format!(
-        "ListenAddress 127.0.0.1\nPort {port}\nHostKey {folder}/host_key\nPidFile none\n\
+        "ListenAddress 127.0.0.1\nPort {port}\nHostKey {folder}/host_key\nPidFile none\nKexAlgorithms {exchanges}\n\
          AuthorizedKeysFile {folder}/user_key.pub\nStrictModes no\nPermitRootLogin yes\n\
          PubkeyAuthentication {key}\nPasswordAuthentication {word}\n\
          KbdInteractiveAuthentication {dialogue}\nUsePAM {dialogue}\n\

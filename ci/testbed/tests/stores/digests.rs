@@ -226,8 +226,6 @@ async fn every_put_carries_a_digest() {
 enum OnCorruptedUpload {
     /// It stores the corrupted content.
     Stored,
-    /// It rejects the content with an unknown error code, so the client does not retry.
-    Refused,
     /// It rejects the content, and the client sends it again.
     Retried,
 }
@@ -272,11 +270,6 @@ async fn check_corruption_handling(system: &str, spec: MountSpec, address: &str,
         proxy.corrupt_next(Direction::Request, 1);
         let put = put(&store, at, content, id).await;
         assert_eq!(proxy.corrupted(Direction::Request), before + 1, "{system}: {at}");
-        if expected.upload == OnCorruptedUpload::Refused {
-            put.unwrap_err();
-            assert!(store.stat(&path(at)).await.unwrap_err().is_not_found(), "{system}: {at}");
-            continue;
-        }
         put.unwrap_or_else(|error| panic!("{system}: {at}: {error}"));
         // A partial range has no digest, and the proxy corrupts nothing now.
         let len = content.len() as u64;
@@ -374,7 +367,6 @@ async fn emulators_of_gcs_and_oss() {
     }
 }
 
-/// Azurite before 3.37 reports a mismatch with a different error code.
 #[tokio::test(flavor = "multi_thread")]
 async fn azurite() {
     let server = Azurite::start().await.unwrap();
@@ -382,7 +374,7 @@ async fn azurite() {
         "Azurite",
         server.mount("p"),
         &address_of(&server.endpoint()),
-        Expected { upload: OnCorruptedUpload::Refused, has_digest: true },
+        Expected { upload: OnCorruptedUpload::Retried, has_digest: true },
     )
     .await;
     server.stop().unwrap();

@@ -292,8 +292,8 @@ fn kerberos_accepts_a_keytab_or_a_ticket() {
             assert!(matches!(nobody, Error::MissingKeys { .. }), "{nobody:?}");
             assert!(nobody.to_string().contains("it requires Kerberos: "), "{nobody}");
             let unset = check_error(&MountSpec::new(variable("TEST_URI"))).await;
-            assert!(matches!(unset, Error::Unreachable { .. }), "{unset:?}");
-            assert!(unset.to_string().contains("if it requires Kerberos, set kerberos_principal"), "{unset}");
+            assert!(matches!(unset, Error::MissingKeys { .. }), "{unset:?}");
+            assert!(unset.to_string().contains("set kerberos_principal"), "{unset}");
             let others_keys = keytab_spec().option("kerberos_keytab", variable("TEST_KEYTAB_OF_OTHER"));
             let wrong = check_error(&others_keys).await;
             assert!(matches!(wrong, Error::WrongKeys { .. } | Error::MissingKeys { .. }), "{wrong:?}");
@@ -306,8 +306,8 @@ fn kerberos_accepts_a_keytab_or_a_ticket() {
                 "{denied}"
             );
             let posing = check_error(&keytab_spec().option("hadoop_user", "hdfs")).await;
-            assert!(matches!(posing, Error::Unreachable { .. }), "{posing:?}");
-            assert!(posing.to_string().contains("hadoop.proxyuser"), "{posing}");
+            assert!(matches!(posing, Error::WrongKeys { .. }), "{posing:?}");
+            assert!(posing.to_string().contains("is not allowed to impersonate hdfs"), "{posing}");
         });
     }
     let mut cluster = runtime.block_on(SecureCluster::start(Protection::Authentication));

@@ -19,4 +19,4 @@ mod verifier;
 pub use mode::{Route, TlsMode};
 pub use session::TlsSession;
 pub use stream::Stream;
-pub use verifier::crypto_provider;
+pub use verifier::{crypto_provider, install_crypto_provider};

@@ -13,10 +13,15 @@ use std::sync::Arc;
 /// The prefix of the subject name of a cluster's certificate authority.
 const AUTHORITY_NAME: &[u8] = b"Citius CA ";
 
-/// The cryptography of connections within a cluster.
+/// The cryptography of all TLS connections.
 #[expect(deprecated, reason = "rustls prefers aws-lc, for post-quantum key exchange; all other cryptography is ring's")]
 pub fn crypto_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
+}
+
+/// Makes [`crypto_provider`] the default of the process, which reqwest needs. An earlier default stays.
+pub fn install_crypto_provider() {
+    drop(crypto_provider().install_default());
 }
 
 /// Creates a client session. Sessions share no state, so a forked process inherits no held lock and no session ticket.

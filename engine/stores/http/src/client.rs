@@ -34,12 +34,7 @@ const USER_AGENT: &str = concat!("citius/", env!("CARGO_PKG_VERSION"));
 /// Returns a builder for an HTTP client that uses this process's TLS cryptography provider, and that closes its
 /// connections with a TCP reset.
 pub fn client_builder() -> reqwest::ClientBuilder {
-    // This fails only if a provider is already installed, which is fine.
-    #[expect(
-        deprecated,
-        reason = "rustls prefers aws-lc, for post-quantum key exchange; all other cryptography is ring's"
-    )]
-    drop(rustls::crypto::ring::default_provider().install_default());
+    citius_rpc::install_crypto_provider();
     Client::builder().connector_layer(MapResponseLayer::new(reset_on_close))
 }
 

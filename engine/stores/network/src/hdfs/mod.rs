@@ -52,14 +52,8 @@ const ADVICE_WRONG_CREDENTIALS: &str = "check hadoop_user, or the Kerberos ticke
 const ADVICE_NO_TICKET: &str = "set kerberos_principal and kerberos_keytab, or log in with kinit and set \
     kerberos_principal and kerberos_cache; hdfs_conf_dir must be the folder of the cluster's core-site.xml and \
     hdfs-site.xml";
-/// Advice if the name node closes the connection. It does so if it requires Kerberos and the client has none, or if it
-/// does not allow impersonation; the client library loses the error message.
-const ADVICE_CONNECTION_CLOSED: &str = "check that it runs; if it requires Kerberos, set kerberos_principal and kerberos_keytab, or \
-    hdfs_conf_dir to the folder of the cluster's core-site.xml and hdfs-site.xml; with Kerberos, the cluster \
-    must allow the principal to impersonate hadoop_user (hadoop.proxyuser)";
 const ADVICE_NAME_SERVICE: &str = "if it is a name service and not a host, set hdfs_conf_dir to the folder of the cluster's \
     core-site.xml and hdfs-site.xml, which say where its name nodes are";
-const ADVICE_NO_LIBRARY: &str = "install libgssapi-krb5-2 (Debian) or krb5-libs (Red Hat)";
 /// GSSAPI's code for missing credentials (RFC 2744, 3.9.1), among the routine errors of a status.
 const GSS_NO_CRED: u32 = 7;
 
@@ -371,15 +365,10 @@ fn convert_error(endpoint: &str, path: &str, error: HdfsError) -> Error {
     let wrong_credentials =
         |reason: String| Error::WrongKeys { endpoint: endpoint.to_owned(), reason, advice: ADVICE_WRONG_CREDENTIALS };
     let missing_credentials =
-        |reason: String, advice| Error::MissingKeys { endpoint: endpoint.to_owned(), reason, advice };
+        |reason: String| Error::MissingKeys { endpoint: endpoint.to_owned(), reason, advice: ADVICE_NO_TICKET };
     match error {
         HdfsError::AlreadyExists(_) => Error::AlreadyExists { path: shown() },
         HdfsError::FileNotFound(_) => Error::NotFound { path: shown() },
-        HdfsError::IOError(error) if error.kind() == io::ErrorKind::ConnectionAborted => Error::Unreachable {
-            endpoint: endpoint.to_owned(),
-            reason: "it closed the connection".into(),
-            advice: ADVICE_CONNECTION_CLOSED,
-        },
         HdfsError::IOError(error) if is_unknown_host(endpoint, &error) => {
             Error::Unreachable { endpoint: endpoint.to_owned(), reason: error.to_string(), advice: ADVICE_NAME_SERVICE }
         }
@@ -390,15 +379,17 @@ fn convert_error(endpoint: &str, path: &str, error: HdfsError) -> Error {
         }
         HdfsError::SASLError(reason) => wrong_credentials(format!("SASL: {reason}")),
         HdfsError::GSSAPIError(status, _, reason) if status.raw() >> 16 & 0xff == GSS_NO_CRED => {
-            missing_credentials(format!("it requires Kerberos: {reason}"), ADVICE_NO_TICKET)
+            missing_credentials(format!("it requires Kerberos: {reason}"))
         }
-        HdfsError::OperationFailed(reason) if reason.contains("libgssapi") => missing_credentials(
-            "it requires Kerberos, but the library libgssapi_krb5.so.2 cannot be loaded".into(),
-            ADVICE_NO_LIBRARY,
-        ),
         HdfsError::GSSAPIError(_, _, reason) => wrong_credentials(format!("Kerberos: {reason}")),
-        HdfsError::NoSASLMechanism => {
-            missing_credentials("it requires Kerberos or a token, and there is neither".into(), ADVICE_NO_TICKET)
+        // The client does not pass on why it cannot use Kerberos.
+        HdfsError::NoSASLMechanism => missing_credentials(
+            "it requires Kerberos, but there are no usable keys, or libgssapi_krb5.so.2 cannot be loaded, which comes with \
+             libgssapi-krb5-2 (Debian) or krb5-libs (Red Hat)"
+                .into(),
+        ),
+        HdfsError::PermissionDenied(message) => {
+            convert_exception(endpoint, path, "AccessControlException", first_line(&message))
         }
         HdfsError::RPCError(class, message) | HdfsError::FatalRPCError(class, message) => {
             convert_exception(endpoint, path, &class, first_line(&message))
@@ -421,6 +412,9 @@ fn convert_exception(endpoint: &str, path: &str, class: &str, message: &str) -> 
         "FileNotFoundException" | "ParentNotDirectoryException" => Error::NotFound { path },
         // The name node answers this for a path below a file.
         "AccessControlException" if message.ends_with("(is not a directory)") => Error::NotFound { path },
+        "AccessControlException" if message.starts_with("SIMPLE authentication is not enabled") => {
+            Error::MissingKeys { endpoint: endpoint.to_owned(), reason, advice: ADVICE_NO_TICKET }
+        }
         "FileAlreadyExistsException" => Error::AlreadyExists { path },
         "PathIsNotEmptyDirectoryException" => Error::NotEmpty { path },
         "AccessControlException" => Error::PermissionDenied { path, reason },
@@ -461,9 +455,6 @@ mod tests {
         assert!(matches!(long, Error::InvalidName { .. }));
         let denied = of("org.apache.hadoop.security.AccessControlException").to_string();
         assert!(denied.contains("what happened") && !denied.contains("Some.java"), "{denied}");
-        let closed = HdfsError::IOError(io::ErrorKind::ConnectionAborted.into());
-        let closed = convert_error("hdfs://nn:1", "", closed);
-        assert!(closed.is_transient() && closed.to_string().contains("kerberos_keytab"), "{closed}");
         // The message of the C library for an unknown host.
         let unknown = |endpoint| {
             let error = io::Error::other("failed to lookup address information: Name or service not known");
@@ -473,9 +464,6 @@ mod tests {
         assert!(
             !unknown("hdfs://nn.example.com").contains("hdfs_conf_dir") && !unknown("hdfs://nn:1").contains("conf")
         );
-        let library = HdfsError::OperationFailed("Failed to load libgssapi_krb".into());
-        let library = convert_error("hdfs://nn:1", "", library).to_string();
-        assert!(library.contains("Kerberos") && library.contains("install"), "{library}");
         let other = of("java.io.IOException").to_string();
         assert!(other.contains("IOException: what happened"), "{other}");
     }

@@ -10,6 +10,7 @@ use std::{
 use russh::{
     MethodKind, MethodSet,
     client::{self, AuthResult, Handle, KeyboardInteractiveAuthResponse},
+    kex,
     keys::{
         Algorithm, HashAlg, PrivateKeyWithHashAlg, PublicKeyOrCertificate,
         agent::{AgentIdentity, client::AgentClient},
@@ -135,6 +136,8 @@ impl Session {
         config.keepalive_interval = Some(KEEPALIVE_INTERVAL);
         config.keepalive_max = KEEPALIVES_UNANSWERED_MAX;
         config.preferred.key = target.host_key_algorithms(&config.preferred.key);
+        // Some hardened servers offer nothing but these.
+        config.preferred.kex.to_mut().extend([kex::DH_G16_SHA512, kex::DH_G18_SHA512]);
         let host = HostVerifier { target: Arc::clone(target) };
         let mut ssh = client::connect_stream(Arc::new(config), stream, host).await.map_err(|error| error.0)?;
         target.log_in(&mut ssh).await?;
