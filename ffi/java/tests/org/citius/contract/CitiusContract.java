@@ -41,6 +41,7 @@ public class CitiusContract extends AbstractFSContract {
 
     private static boolean isTableWritten;
 
+    @SuppressWarnings("this-escape")
     public CitiusContract(Configuration conf) {
         super(conf);
         for (String promise : PROMISES) {
