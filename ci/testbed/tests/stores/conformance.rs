@@ -162,13 +162,8 @@ mod more {
     use super::*;
 
     /// Azure treats a backslash as a slash too.
-    const AZURE_SKIPS: [&str; 5] = [
-        "backslashes_in_names",
-        "listing_begins_where_it_is_asked",
-        "copy_within_the_store",
-        "sweep_takes_the_dead_only",
-        "descriptors_show_one_version",
-    ];
+    const AZURE_SKIPS: [&str; 4] =
+        ["backslashes_in_names", "copy_within_the_store", "sweep_takes_the_dead_only", "descriptors_show_one_version"];
 
     /// By the URI that users write, with server and volume. This machine has the volume mounted.
     #[tokio::test(flavor = "multi_thread")]
