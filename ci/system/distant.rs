@@ -346,6 +346,19 @@ fn shuffled_records_fetch_their_whole_block() {
 }
 
 #[test]
+fn a_reader_that_skips_is_kept_ahead_of_in_both_directions() {
+    let bucket = Distant::new("far-skips", (2, 16 << 20), &[HOUR]);
+    let client = bucket.local.client();
+    let headers = Vec::from_iter((0..150).map(|member: u64| member * 110_000 + member * member % 7 * 5000));
+    for (name, offsets) in [("000", headers.clone()), ("001", headers.into_iter().rev().collect())] {
+        let file = client.open(&format!("/data/d/{name}")).unwrap();
+        let read = |offset: &u64| file.read_exact_at(&mut [0; 512], *offset).unwrap();
+        let requests = bucket.count(|| offsets.iter().for_each(read));
+        assert!(requests <= 75, "{requests} requests for 150 reads of {name}");
+    }
+}
+
+#[test]
 fn a_sequential_reader_on_another_host_is_kept_ahead_of() {
     let bucket = Distant::new("far-remote", (1, 48 << 20), &[]);
     let client = bucket.local.client_with(Config { local: Local::Never, ..Config::default() });

@@ -62,6 +62,7 @@ fn file_larger_than_memory_is_read_and_written() {
     let load = local.try_run(&["load", "/data/large"]);
     let words = String::from_utf8(load.stderr).unwrap();
     assert!(load.status.success() && words.contains("larger than the cache of 512 MiB"), "{words}");
+    assert!(words.lines().next().unwrap().contains("do not fit into the cache of 512 MiB"), "{words}");
 }
 
 #[test]

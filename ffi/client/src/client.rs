@@ -16,6 +16,8 @@ use crate::mapped::recall::RecallListeners;
 use crate::namespace::cache::MetadataCache;
 use crate::prefetch::Prefetcher;
 use crate::read::ahead::map_queue::MapQueue;
+use crate::read::ahead::shares::Shares;
+use crate::read::file::FileState;
 use crate::read::stale_versions::StaleVersions;
 use crate::stats::{ClientStats, Stats};
 use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage, boxed, race};
@@ -63,6 +65,7 @@ pub(crate) struct ClientInner {
     pub(crate) session: Arc<Session>,
     pub(crate) map_queue: Arc<MapQueue>,
     pub(crate) prefetcher: Mutex<Prefetcher>,
+    pub(crate) read_ahead_shares: Mutex<Shares<FileState>>,
     pub(crate) recall_listeners: RecallListeners,
     pub(crate) host: String,
     serial_next: AtomicU64,
@@ -120,6 +123,7 @@ impl AsyncClient {
             file_maps: FileMaps::default(),
             map_queue: Arc::default(),
             prefetcher: Mutex::default(),
+            read_ahead_shares: Mutex::default(),
             recall_listeners: RecallListeners::default(),
             host: config
                 .host_name

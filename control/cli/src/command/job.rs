@@ -14,7 +14,7 @@ use citius_api::{Job, jobs};
 use citius_client::{
     Client, Error, JobId, JobInfo, JobKind, JobSpec, JobState, NamespacePath, TtlAction, WaitObserver,
 };
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io::{Write, stdout};
 use std::time::Duration;
 
@@ -106,7 +106,7 @@ pub(super) fn run_attached(
 ) -> Result<Report, CliError> {
     let progress = JobProgress::new(global, verbs(spec.kind).0);
     let report = jobs::run(client, spec, &|job| {
-        progress.show(global, job);
+        progress.show(client, global, job);
         interrupt.check().is_ok()
     });
     progress.bar.clear();
@@ -119,7 +119,7 @@ pub(super) fn watch(client: &Client, global: &GlobalArgs, id: JobId) -> Result<(
     let progress = JobProgress::new(global, "");
     let mut shown = None;
     let mut show = |job: &JobInfo| {
-        progress.show(global, job);
+        progress.show(client, global, job);
         if global.json && shown.replace(job.clone()).as_ref() != Some(job) {
             json_line(&mut stdout(), &Job::from(job.clone()))?;
         }
@@ -153,14 +153,16 @@ struct JobProgress {
     bar: Progress,
     /// The last reason that was shown for the waits of the job.
     last_wait: RefCell<String>,
+    /// The bytes beyond which a load gets a warning, once they are known.
+    room_bytes: Cell<Option<u64>>,
 }
 
 impl JobProgress {
     fn new(global: &GlobalArgs, label: &str) -> Self {
-        Self { bar: Progress::new(global, label), last_wait: RefCell::default() }
+        Self { bar: Progress::new(global, label), last_wait: RefCell::default(), room_bytes: Cell::new(None) }
     }
 
-    fn show(&self, global: &GlobalArgs, job: &JobInfo) {
+    fn show(&self, client: &Client, global: &GlobalArgs, job: &JobInfo) {
         let doing = match job.state {
             _ if job.lacks_worker => "waiting for a worker",
             JobState::Running => verbs(job.kind).0,
@@ -173,6 +175,24 @@ impl JobProgress {
             && self.last_wait.replace(line.to_owned()) != line
         {
             print_hint(global, &escape_unprintable(line));
+        }
+        if job.kind == JobKind::Load && job.found_bytes > 0 && job.ended_ms.is_none() {
+            self.warn_if_too_large(client, global, job);
+        }
+    }
+
+    /// Warns once, as soon as a load has found more than the cache holds.
+    fn warn_if_too_large(&self, client: &Client, global: &GlobalArgs, job: &JobInfo) {
+        let capacity = || citius_api::status(client).map_or(u64::MAX, |cluster| cluster.capacity_bytes());
+        let room_bytes = self.room_bytes.get().unwrap_or_else(capacity);
+        let is_too_large = job.found_bytes > room_bytes;
+        self.room_bytes.set(Some(if is_too_large { u64::MAX } else { room_bytes }));
+        if is_too_large {
+            let (found, room, id) = (human_bytes(job.found_bytes), human_bytes(room_bytes), job.id);
+            let warning = format!(
+                "{found} do not fit into the cache of {room}, so the load evicts its own files: `citius job cancel {id}` ends it"
+            );
+            print_warnings(global, &[warning]);
         }
     }
 }

@@ -7,8 +7,8 @@ use crate::error::Error;
 use crate::mapped::blocks::Slot;
 use crate::mapped::mapping::{MapError, MappedBlock};
 use crate::mapped::view::View;
-use crate::read::ahead::Outlook;
 use crate::read::ahead::method::{BlockRead, MAP_BYTES_MIN, ReadMethod};
+use crate::read::ahead::{Outlook, Progress};
 use crate::read::dispatch::{Target, Tracked, dispatch};
 use crate::read::file::{BlockSpan, FileState};
 use crate::read::shard_requests::{MapRequest, ReadRequest};
@@ -113,7 +113,7 @@ impl FileState {
         let length = span.buffer.len() as u64;
         let (reads, read_bytes) = slot.count_read(length);
         let block_bytes = u64::from(version.block_length(span.index));
-        let read = BlockRead { block_bytes, length, sequence_bytes: span.sequence_bytes, reads, read_bytes };
+        let read = BlockRead { block_bytes, length, progress: span.progress, reads, read_bytes };
         let method = read.read_method();
         budget.is_block_late |= slot.is_late.get();
         if method == ReadMethod::Inline
@@ -225,7 +225,7 @@ impl FileState {
         let method = BlockRead {
             block_bytes: u64::from(version.block_length(index)),
             length: in_block,
-            sequence_bytes: 0,
+            progress: Progress::default(),
             reads: 1,
             read_bytes: in_block,
         }

@@ -6,11 +6,13 @@
 //! starts only after reads have had to wait.
 
 mod siblings;
+mod subtrees;
 
 use crate::client::ClientInner;
 use crate::freshness::Need;
 use crate::namespace::listing::AsyncListing;
 use crate::namespace::parse_path;
+use crate::read::ahead::SLOW_READ_MIN;
 use crate::read::dispatch::dispatch;
 use crate::read::file::FileState;
 use crate::read::shard_requests::load_at_owner;
@@ -23,8 +25,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A read that takes at least this long counts as a wait for a slow under-store, where prefetching pays off.
-const SLOW_READ_MIN: Duration = Duration::from_millis(4);
 /// The most directories that are tracked. `SIBLINGS_MAX` limits the file names kept for all of them together.
 const DIRECTORIES_MAX: usize = 4096;
 const SIBLINGS_MAX: usize = 1 << 20;

@@ -4,10 +4,11 @@
 //! - Ordered access to a directory is assumed after five slow reads in ascending name order. While the reader skips no
 //!   files, the next files are prefetched, as many as it has read since the pattern was detected.
 //! - Random access is assumed after at least 12 slow reads, and more if there are many files. Each further slow read
-//!   prefetches more of the remaining files.
+//!   prefetches more of the remaining files, as far as `subtrees` releases them.
 //!
 //! Only reads trigger prefetching, so it stops when the reader stops.
 
+use super::subtrees::Subtrees;
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, LoadReason};
 use std::collections::VecDeque;
 
@@ -59,6 +60,7 @@ pub(super) struct Siblings {
     pattern: Pattern,
     /// The files that the reader is expected to read next.
     files: VecDeque<Sibling>,
+    subtrees: Subtrees,
     is_listing: bool,
     window_bytes: u64,
     last_name: String,
@@ -108,7 +110,7 @@ impl Siblings {
     }
 
     pub(super) fn known_files(&self) -> usize {
-        self.files.len()
+        self.files.len() + self.subtrees.held_files()
     }
 
     /// Records the read of a file, and returns the listing or prefetch to start, if any. At most `room` files are
@@ -122,6 +124,7 @@ impl Siblings {
             self.scope = Scope::Tree;
         }
         name.clone_into(&mut self.last_name);
+        let is_walking = self.subtrees.enter(name).map(|files| self.files.extend(files)).is_some();
         match &mut self.pattern {
             _ if self.is_listing && self.files.is_empty() => None,
             Pattern::Ordered(_) => self.follow_order(room),
@@ -129,9 +132,13 @@ impl Siblings {
             Pattern::None => self.find_pattern(),
             Pattern::Shuffled { waits } => {
                 *waits += 1;
-                let count = window(&self.files, room.min(*waits * GROWTH_FILES), self.window_bytes);
+                let wanted = room.min(*waits * GROWTH_FILES);
+                if is_walking {
+                    self.subtrees.walk_on(self.waits + *waits, wanted, &mut self.files);
+                }
+                let count = window(&self.files, wanted, self.window_bytes);
                 let names = self.files.drain(..count).map(|file| file.name).collect();
-                if self.files.is_empty() {
+                if self.known_files() == 0 {
                     self.end_pattern();
                 }
                 (count > 0).then_some(Action::Load(names, LoadReason::Speculative))
@@ -156,7 +163,7 @@ impl Siblings {
             {
                 // Start after the file that was read last, so that concurrent readers prefetch different files.
                 files.rotate_left(passed);
-                self.files = files.into();
+                self.files = self.subtrees.hold_back(files);
             }
             _ => self.end_pattern(),
         }
@@ -215,7 +222,7 @@ impl Siblings {
             Pattern::Shuffled { .. } => self.shuffled_failures += 1,
             Pattern::None => {}
         }
-        (self.files, self.ascending_waits) = (VecDeque::new(), 0);
+        (self.files, self.ascending_waits) = (self.subtrees.hold_back(Vec::new()), 0);
     }
 }
 
@@ -231,29 +238,40 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Reads some of `count` files of 100 KB. Returns how many reads have waited, and how many files were fetched in
-    /// vain.
-    fn run(count: usize, memory_bytes: u64, reads: impl Iterator<Item = usize>) -> (usize, usize) {
-        let mut siblings = Siblings::default();
+    /// Reads some of the files with these sorted names, which have 100 KB each. Returns how many reads have waited, and the
+    /// files that were fetched in vain.
+    fn read_in(
+        mut siblings: Siblings,
+        names: &[String],
+        memory_bytes: u64,
+        reads: impl Iterator<Item = usize>,
+    ) -> (usize, BTreeSet<String>) {
         let mut fetched = BTreeSet::new();
         let mut read = BTreeSet::new();
         let mut waits = 0;
-        let name_of = |number| format!("{number:06}");
-        for name in reads.map(name_of) {
+        for name in reads.map(|number| &names[number]) {
             let has_waited = fetched.insert(name.clone());
             waits += usize::from(has_waited);
-            match siblings.on_read(&name, has_waited, WINDOW_FILES_MAX) {
+            let is_told = has_waited || siblings.scope == Scope::Directory;
+            match is_told.then(|| siblings.on_read(name, has_waited, WINDOW_FILES_MAX)).flatten() {
                 Some(Action::List { after, limit }) => {
-                    let names = (0..count).map(name_of).filter(|name| *name > after).take(limit);
+                    let names = names.iter().filter(|name| **name > after).take(limit).cloned();
                     let files: Vec<_> = names.map(|name| Sibling { name, bytes: 100_000 }).collect();
                     siblings.on_listed(Listed { is_complete: files.len() < limit, files, memory_bytes });
                 }
                 Some(Action::Load(names, _)) => fetched.extend(names),
                 None => {}
             }
-            read.insert(name);
+            read.insert(name.clone());
         }
-        (waits, fetched.len() - read.len())
+        (waits, &fetched - &read)
+    }
+
+    /// Reads some of `count` files in one directory. Returns the waits, and the number of files fetched in vain.
+    fn run(count: usize, memory_bytes: u64, reads: impl Iterator<Item = usize>) -> (usize, usize) {
+        let names = Vec::from_iter((0..count).map(|number| format!("{number:06}")));
+        let (waits, unread) = read_in(Siblings::default(), &names, memory_bytes, reads);
+        (waits, unread.len())
     }
 
     fn shuffled(count: usize) -> impl Iterator<Item = usize> {
@@ -273,6 +291,28 @@ mod tests {
         assert_eq!(run(100_000, 1 << 40, shuffled(100_000).take(300)), (300, 0));
         for step in [2, 5, 100] {
             assert_eq!(run(100_000, 1 << 40, (0..100_000).step_by(step).take(20)), (20, 0));
+        }
+    }
+
+    #[test]
+    fn a_shuffled_tree_is_fetched_however_many_directories_it_has() {
+        for directories in [2, 10, 1000, 5000] {
+            let names = Vec::from_iter((0..5000).map(|at| format!("{:04}/{at:04}", at * directories / 5000)));
+            let (waits, _) = read_in(Siblings::of_tree(), &names, 1 << 30, shuffled(5000));
+            assert!(waits < 150, "{waits} waits in {directories} directories");
+        }
+    }
+
+    #[test]
+    fn a_table_that_nobody_reads_is_not_fetched_in_whatever_order_the_others_are() {
+        let small = (0..20).map(|table| format!("a/dimension-{table:02}/data/0"));
+        let orders = (0..40).map(|file| format!("a/orders/data/{file:02}"));
+        let payroll = (0..100).map(|day| format!("a/payroll/day={day:02}/0"));
+        let names = Vec::from_iter(small.chain(orders).chain(payroll).chain(["b/0".to_owned()]));
+        let orders: [Vec<usize>; 3] = [(12..60).collect(), (0..60).rev().collect(), shuffled(59).collect()];
+        for reads in orders {
+            let (_, unread) = read_in(Siblings::of_tree(), &names, 1 << 30, [160].into_iter().chain(reads));
+            assert!(!unread.iter().any(|name| name.contains("payroll")), "{unread:?}");
         }
     }
 

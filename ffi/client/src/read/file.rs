@@ -20,15 +20,16 @@ use crate::mapped::reads::{MappedRead, TimeBudget};
 use crate::mapped::view::View;
 use crate::namespace::parse_path;
 use crate::prefetch::ReadHistory;
-use crate::read::ahead::{Outlook, Pattern};
+use crate::read::ahead::{Outlook, Pattern, Progress};
 use crate::read::dispatch::{Tracked, dispatch, no_worker_running};
-use crate::read::shard_requests::{ReadRequest, Replies, ask_shards, load_at_owner};
+use crate::read::loads::load_blocks;
+use crate::read::shard_requests::{ReadRequest, Replies, ask_shards};
 use crate::read::version::{Version, is_same_content, version_changed};
 use crate::stats::add;
 use citius_rpc::{Deadline, Spent, boxed, yield_now};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
-    Claims, FileInfo, FileKey, Free, Handle, LoadReason, NamespacePath, Origin, ReadMode, ReadType, Request, Resident,
+    Claims, FileInfo, FileKey, Free, Handle, NamespacePath, Origin, ReadMode, ReadType, Request, Resident,
     ResidentBlock, Status, WorkerId, etag_of_token,
 };
 use core::fmt;
@@ -37,9 +38,6 @@ use core::pin::pin;
 use core::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use std::sync::Arc;
-
-/// The most blocks that [`AsyncFile::load`] requests in one batch.
-const LOAD_BLOCKS_MAX: usize = 1024;
 
 /// A file open for reading, for async code.
 ///
@@ -92,8 +90,7 @@ pub(crate) struct BlockSpan<'a> {
     /// Offset in the file, in bytes.
     pub(crate) offset: u64,
     pub(crate) buffer: &'a mut [u8],
-    /// The length of the sequential run that this read continues, or 0 if there is none.
-    pub(crate) sequence_bytes: u64,
+    pub(crate) progress: Progress,
 }
 
 impl AsyncClient {
@@ -655,8 +652,8 @@ impl FileState {
             total += count;
             let outlook = Outlook::NeededUntil(run.end);
             for (offset, buffer) in split_by_blocks(version, *offset, &mut buffer[..count]) {
-                let sequence_bytes = self.note_read(version, &(offset..offset + buffer.len() as u64), outlook);
-                let span = BlockSpan { index: version.block_index(offset), offset, buffer, sequence_bytes };
+                let progress = self.note_read(version, &(offset..offset + buffer.len() as u64), outlook);
+                let span = BlockSpan { index: version.block_index(offset), offset, buffer, progress };
                 let queued_before = requests.len();
                 self.read_span(version, span, &mut requests, &mut budget).await?;
                 if requests.len() == queued_before {
@@ -725,14 +722,4 @@ fn split_by_blocks<'a>(
         offset += length;
         Some((offset - length, part))
     })
-}
-
-/// Asks the workers that own these blocks to load them into memory, and waits until they have.
-#[boxed]
-pub(crate) async fn load_blocks(client: &ClientInner, version: &Version, indexes: Vec<u32>) -> Result<(), Error> {
-    for part in indexes.chunks(LOAD_BLOCKS_MAX) {
-        let requests = part.iter().map(|&index| load_at_owner(index, LoadReason::Requested)).collect();
-        dispatch(client, version, requests, client.transfer_deadline()).await?;
-    }
-    Ok(())
 }

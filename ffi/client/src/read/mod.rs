@@ -5,6 +5,7 @@ pub(crate) mod ahead;
 pub(crate) mod dispatch;
 pub(crate) mod file;
 pub(crate) mod links;
+pub(crate) mod loads;
 mod pieces;
 mod posix;
 pub(crate) mod route;

@@ -3,7 +3,7 @@
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::namespace::parse_path;
-use crate::read::file::load_blocks;
+use crate::read::loads::load_blocks;
 use crate::read::shard_requests::ask_shards;
 use crate::read::version::Version;
 use citius_rpc::{Usage, boxed};

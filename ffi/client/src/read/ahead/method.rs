@@ -5,6 +5,7 @@
 //! once a quarter of it was read. For sequential reads an eighth is enough.
 //! Random reads, and reads of only the start of a file, thus fetch little that they do not use.
 
+use super::Progress;
 use citius_wire::units::wastes_pages;
 
 /// Mapping a block pays off once this many bytes are read in one call or in sequence.
@@ -35,8 +36,7 @@ pub(crate) struct BlockRead {
     pub(crate) block_bytes: u64,
     /// The number of bytes that this read needs from the block.
     pub(crate) length: u64,
-    /// The length in bytes of the sequential run that this read continues, or 0 if there is none.
-    pub(crate) sequence_bytes: u64,
+    pub(crate) progress: Progress,
     /// Requests to the worker for this block so far, including this one.
     pub(crate) reads: u32,
     /// The total number of bytes in all requests for this block so far.
@@ -66,18 +66,20 @@ impl BlockRead {
     /// Chooses between reading through the socket and mapping the block.
     pub(crate) fn read_method(&self) -> ReadMethod {
         let fetch_bytes_min = self.block_bytes.div_ceil(COMPLETE_DIVISOR);
-        let run_bytes = self.sequence_bytes.max(self.length);
+        let Progress { sequence_bytes, is_crowded } = self.progress;
+        let run_bytes = sequence_bytes.max(self.length);
         // Mapping a small file, or a short last block, does not pay if it is read only once.
         let is_large = run_bytes >= MAP_BYTES_MIN && self.block_bytes >= MAP_BYTES_MIN;
         if !is_large && self.reads < MAP_READS_MIN {
             return ReadMethod::Inline;
         }
-        let is_long_sequence = self.sequence_bytes >= self.block_bytes.div_ceil(SEQUENTIAL_COMPLETE_DIVISOR);
-        if is_long_sequence || self.is_large_part() {
+        let is_long_sequence = sequence_bytes >= self.block_bytes.div_ceil(SEQUENTIAL_COMPLETE_DIVISOR);
+        if !is_crowded && (is_long_sequence || self.is_large_part()) {
             return ReadMethod::CompleteAndMap;
         }
         // Ask for the rest of the block again after every further quarter, in case the earlier fetch was lost.
-        let completes = self.read_bytes / fetch_bytes_min > (self.read_bytes - self.length) / fetch_bytes_min;
+        let completes =
+            !is_crowded && self.read_bytes / fetch_bytes_min > (self.read_bytes - self.length) / fetch_bytes_min;
         // The worker may have the whole block by now, because of other readers. Check only after 4, 8, 16, ... reads,
         // because each check costs a message.
         if completes || self.reads.is_power_of_two() {
@@ -101,7 +103,10 @@ mod tests {
         let pattern = |read: u32| BlockRead {
             block_bytes: BLOCK,
             length,
-            sequence_bytes: if is_sequential && read > 1 { u64::from(read) * length } else { 0 },
+            progress: Progress {
+                sequence_bytes: if is_sequential && read > 1 { u64::from(read) * length } else { 0 },
+                is_crowded: false,
+            },
             reads: read,
             read_bytes: u64::from(read) * length,
         };
@@ -130,6 +135,13 @@ mod tests {
             [(1, ReadMethod::MapIfComplete { completes: false })],
             "one read is no sequence"
         );
+    }
+
+    #[test]
+    fn a_crowded_reader_maps_only_a_block_that_is_there() {
+        let progress = Progress { sequence_bytes: 32 * MIB, is_crowded: true };
+        let read = BlockRead { block_bytes: BLOCK, length: 16 * MIB, progress, reads: 2, read_bytes: 32 * MIB };
+        assert_eq!(read.read_method(), ReadMethod::MapIfComplete { completes: false });
     }
 
     #[test]

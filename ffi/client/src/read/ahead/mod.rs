@@ -1,7 +1,7 @@
 //! Read-ahead within a file, shared by all client APIs. The client does the predicting, because a worker's shard sees
 //! only the reads of its own blocks.
 //!
-//! - `pattern` decides which bytes to fetch ahead. It does no I/O.
+//! - `pattern` and `skips` decide which bytes to fetch ahead, and `shares` how many for each file. They do no I/O.
 //! - `method` decides whether a reader on the worker's host should wait for the whole block and map it. It does no I/O.
 //! - `map_queue` maps upcoming blocks in the background.
 //!
@@ -13,6 +13,8 @@
 pub(crate) mod map_queue;
 pub(crate) mod method;
 mod pattern;
+pub(crate) mod shares;
+mod skips;
 
 pub(crate) use pattern::{Outlook, Pattern};
 
@@ -24,11 +26,35 @@ use crate::read::version::Version;
 use citius_wire::units::GRAIN_BYTES;
 use citius_wire::{LoadReason, Persistence, ReadType};
 use core::ops::Range;
-use pattern::Horizon;
+use pattern::{Forecast, Horizon};
 use std::sync::Arc;
+use std::time::Duration;
 
-/// The read-ahead window is limited to the workers' memory divided by this number.
+/// The read-ahead of all files of a client is limited to the workers' memory divided by this number.
 const MEMORY_PARTS: u64 = 4;
+/// A read that takes at least this long counts as a wait for a slow under-store, where fetching ahead pays off.
+pub(crate) const SLOW_READ_MIN: Duration = Duration::from_millis(4);
+/// A window advances in steps of at least this size, because under-stores bill each request. `STEP_BYTES_MAX` is the
+/// largest request that a worker sends.
+const STEP_BYTES_MIN: u64 = 256 << 10;
+const STEP_BYTES_MAX: u64 = 16 << 20;
+/// A long window advances in about this many steps, because each step in flight takes a connection.
+const LONG_WINDOW_STEPS: u64 = 16;
+
+/// The size of the steps in which a window advances.
+fn step_of(window_bytes: u64) -> u64 {
+    let step = (window_bytes / 4).next_power_of_two().clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+    step.max((window_bytes / LONG_WINDOW_STEPS).next_power_of_two())
+}
+
+/// How far a reader has come, which decides whether the rest of its block is fetched.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Progress {
+    /// The length in bytes of the sequential run that the read continues, or 0 if there is none.
+    pub(crate) sequence_bytes: u64,
+    /// Whether the read-ahead of other files has left no room for the whole block, whose beginning may be evicted by now.
+    pub(crate) is_crowded: bool,
+}
 
 impl AsyncFile {
     /// Asks the workers to prefetch a byte range in the background, unless the read type is `no-cache` or the file
@@ -40,41 +66,66 @@ impl AsyncFile {
 }
 
 impl FileState {
-    /// Records a read within one block, and starts read-ahead. Returns the length of the sequential run that the read
-    /// continues, or 0.
-    pub(crate) fn note_read(self: &Arc<Self>, version: &Version, read: &Range<u64>, outlook: Outlook) -> u64 {
+    /// Records a read within one block, and starts read-ahead.
+    pub(crate) fn note_read(self: &Arc<Self>, version: &Version, read: &Range<u64>, outlook: Outlook) -> Progress {
         if version.read_type == ReadType::NoCache || read.end - read.start == version.info.length {
-            return 0;
+            return Progress::default();
         }
         let index = version.block_index(read.start);
-        let blocks_ahead = u64::from(self.client.config.readahead_blocks);
-        let block_bytes = u64::from(version.info.block_bytes);
-        let near = (u64::from(index) + 1 + blocks_ahead) * block_bytes;
-        // Limit read-ahead by the workers' memory. That size is 0 (unknown) until the client has fetched the list of
-        // workers.
-        let far = match self.client.memory_bytes() {
-            0 => near,
-            memory_bytes if blocks_ahead == 0 => near.min(read.end + memory_bytes / MEMORY_PARTS),
-            memory_bytes => read.end + memory_bytes / MEMORY_PARTS,
-        };
-        let mut pattern = self.pattern.lock();
         let now = || self.client.config.runtime.now();
-        let forecast = pattern.record(read, outlook, Horizon { near, far, block_bytes }, now);
-        let is_remote_miss = forecast.sequence_bytes == 0 && version.may_prefetch && !version.is_mapped(index);
+        let mut pattern = self.pattern.lock();
+        let horizon = self.horizon(version, read, pattern.share_bytes);
+        let Forecast { ahead, sequence_bytes } = pattern.record(read, outlook, horizon, now);
+        let room_bytes = horizon.near.min(horizon.far).saturating_sub(read.end);
+        let skipped = if version.may_prefetch { pattern.skips.record(read, room_bytes, now) } else { Vec::new() };
+        let is_remote_miss = sequence_bytes == 0 && version.may_prefetch && !version.is_mapped(index);
         let wants_block = is_remote_miss && pattern.record_miss(read.start, index, version.info.length);
+        if read.end >= version.info.length && sequence_bytes > 0 {
+            self.client.read_ahead_shares.lock().leave(self);
+        } else if !ahead.is_empty() {
+            // The part of the block that has been read counts too, because it is evicted only with the rest.
+            let block_start = u64::from(index) * horizon.block_bytes;
+            pattern.share_bytes = self.share(ahead.end.min(version.info.length) - block_start);
+        }
+        if pattern.share_bytes.is_some_and(|bytes| bytes < version.block_length(index).into()) {
+            pattern.crowded_block = Some(index);
+        }
+        let is_crowded = pattern.crowded_block == Some(index);
         drop(pattern);
         if wants_block {
             self.send_in_background(vec![load_at_owner(index, LoadReason::Speculative)], None);
         }
-        if !forecast.ahead.is_empty() {
+        self.send_in_background(skipped.into_iter().flat_map(|range| requests_for(version, range)).collect(), None);
+        if !ahead.is_empty() {
             // Do not memory-map upcoming blocks if the bytes are being streamed. The receiver may be slow, and the
             // worker cannot evict a block while it is mapped.
             if !matches!(outlook, Outlook::StreamedUntil(_)) {
-                self.map_blocks(version, index + 1, forecast.ahead.end.min(near));
+                self.map_blocks(version, index + 1, ahead.end.min(horizon.near));
             }
-            self.send_in_background(requests_for(version, forecast.ahead.clone()), Some(forecast.ahead));
+            self.send_in_background(requests_for(version, ahead.clone()), Some(ahead));
         }
-        forecast.sequence_bytes
+        Progress { sequence_bytes, is_crowded }
+    }
+
+    fn horizon(&self, version: &Version, read: &Range<u64>, share_bytes: Option<u64>) -> Horizon {
+        let blocks_ahead = u64::from(self.client.config.readahead_blocks);
+        let block_bytes = u64::from(version.info.block_bytes);
+        let near = (u64::from(version.block_index(read.start)) + 1 + blocks_ahead) * block_bytes;
+        // The size of the memory is 0 (unknown) until the client has fetched the list of workers.
+        let far = match share_bytes.unwrap_or_else(|| self.client.memory_bytes() / MEMORY_PARTS) {
+            0 => near,
+            bytes if blocks_ahead == 0 => near.min(read.end + bytes),
+            bytes => read.end + bytes,
+        };
+        Horizon { near, far, block_bytes, is_behind_kernel: self.client.config.is_posix_mount() }
+    }
+
+    /// Records the memory that this file's read-ahead needs. Returns its share of the memory, unless that is all of it.
+    fn share(self: &Arc<Self>, needed_bytes: u64) -> Option<u64> {
+        let (total_bytes, now) = (self.client.memory_bytes() / MEMORY_PARTS, self.client.config.runtime.now());
+        let bytes = self.client.read_ahead_shares.lock().record(self, needed_bytes, total_bytes, now);
+        // With less than a step, the file would fetch nothing ahead, and never learn of a larger share.
+        Some(bytes.max(STEP_BYTES_MIN)).filter(|bytes| *bytes < total_bytes)
     }
 
     /// As `note_read`, for a read from mapped memory. Only the first access to each aligned 32 KiB range (a grain) is

@@ -2,21 +2,18 @@
 //!
 //! - For sequential reads (a *sequence*), it fetches a window that grows with the sequence.
 //! - For reads within a range whose end is known, it fetches a window inside that range.
+//! - For reads that skip through the file, `skips` decides.
 //! - For random reads, it fetches each block that they touch.
 //!
 //! A window ends at a [`Horizon`], which moves further away while the reader catches up with what is being fetched.
 
+use super::skips::Skips;
+use super::{STEP_BYTES_MAX, STEP_BYTES_MIN, step_of};
 use citius_wire::Window;
 use core::ops::Range;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
-/// The read-ahead window advances in steps of at least this size, because under-stores bill each request.
-/// `STEP_BYTES_MAX` is the largest request that a worker sends.
-const STEP_BYTES_MIN: u64 = 256 << 10;
-const STEP_BYTES_MAX: u64 = 16 << 20;
-/// A long window advances in about this many steps, because each step in flight takes a connection.
-const LONG_WINDOW_STEPS: u64 = 16;
 /// A sequential run counts as steady after this many reads. A shorter run may come from a single page fault, so its
 /// read-ahead window is only as large as the run itself.
 const STEADY_READS_MIN: u64 = 5;
@@ -37,6 +34,9 @@ const SEQUENCES_MAX: usize = 8;
 /// lengths of the sequence's end, and within `REORDERED_BYTES_MAX`.
 const REORDERED_READS_MAX: u64 = 4;
 const REORDERED_BYTES_MAX: u64 = 4 << 20;
+/// The kernel reads up to this many of its requests ahead of a program, and up to two thirds of a sequence. That part of a
+/// POSIX mount's reads is a guess already, and earns no window.
+const KERNEL_READS_AHEAD: u64 = 8;
 /// Access counts as random after this many backward jumps of over a quarter of the file. Reading shuffled records
 /// reaches that after about 30 reads, while a scan of some columns never does.
 const JUMPS_BACK_MIN: u32 = 8;
@@ -59,14 +59,16 @@ pub(super) struct Horizon {
     /// For any reader.
     pub(super) far: u64,
     pub(super) block_bytes: u64,
+    /// Whether the reads include the kernel's own read-ahead.
+    pub(super) is_behind_kernel: bool,
 }
 
 /// The read-ahead decision after one read.
 pub(super) struct Forecast {
     /// The range to fetch now, which is usually empty.
     pub(super) ahead: Range<u64>,
-    /// The length in bytes of the sequential run, including this read. It is 0 if the read continues no run, or if gaps
-    /// make up more than a quarter of the run.
+    /// The bytes of the sequential run that the program has read, including this read. It is 0 if the read continues no
+    /// run, or if gaps make up more than a quarter of the run.
     pub(super) sequence_bytes: u64,
 }
 
@@ -78,6 +80,11 @@ pub(crate) struct Pattern {
     unanswered: Vec<Range<u64>>,
     /// The time from which the windows count.
     began: Option<Instant>,
+    pub(super) skips: Skips,
+    /// How far this file may fetch ahead, while other files take the rest of the memory for that.
+    pub(super) share_bytes: Option<u64>,
+    /// The last block that was larger than that share.
+    pub(super) crowded_block: Option<u32>,
     last_miss: u64,
     misses: u64,
     jumps_back: u32,
@@ -119,8 +126,7 @@ impl Pattern {
             let elapsed = now.saturating_duration_since(*self.began.get_or_insert(now));
             sequence.window.record(if is_waiting { sequence.read_bytes.min(horizon.block_bytes) } else { 0 }, elapsed);
         }
-        let forecast =
-            sequence.advance(read, outlook, (horizon.near + sequence.window.growth_bytes()).min(horizon.far));
+        let forecast = sequence.advance(read, outlook, horizon);
         self.unanswered.extend((!forecast.ahead.is_empty()).then(|| forecast.ahead.clone()));
         self.sequences.truncate(SEQUENCES_MAX - 1);
         self.sequences.push_front(sequence);
@@ -145,7 +151,13 @@ impl Pattern {
 }
 
 impl Sequence {
-    fn advance(&mut self, read: &Range<u64>, outlook: Outlook, horizon: u64) -> Forecast {
+    fn advance(
+        &mut self,
+        read: &Range<u64>,
+        outlook: Outlook,
+        Horizon { near, far, is_behind_kernel, .. }: Horizon,
+    ) -> Forecast {
+        let horizon = (near + self.window.growth_bytes()).min(far);
         // A read that is repeated counts once.
         if read.end != self.span.end {
             self.reads += u64::from(read.start != self.span.end || read.end > self.needed_until);
@@ -157,6 +169,8 @@ impl Sequence {
         }
         let length = self.span.end - self.span.start;
         let is_dense = self.read_bytes >= length - length / 4;
+        let lead_bytes = if is_behind_kernel { KERNEL_READS_AHEAD * (read.end - read.start) } else { 0 };
+        let length = length.saturating_sub(lead_bytes).max(length / 3);
         let sequence_bytes = if self.reads > 1 && is_dense { length } else { 0 };
         let guessed = match sequence_bytes {
             0 => 0,
@@ -181,8 +195,7 @@ impl Sequence {
 
     fn window_end(&self, wanted_bytes: u64, horizon: u64) -> u64 {
         let window = wanted_bytes.min(horizon.saturating_sub(self.span.end));
-        let step = (window / 4).next_power_of_two().clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
-        let step = step.max((window / LONG_WINDOW_STEPS).next_power_of_two());
+        let step = step_of(window);
         (self.span.end + window) / step * step
     }
 }
@@ -198,7 +211,12 @@ mod tests {
     fn fetches(offsets_mib: impl Iterator<Item = u64>, outlook: Outlook) -> Vec<Range<u64>> {
         let mut pattern = Pattern::default();
         let all = offsets_mib.map(|at| {
-            let horizon = Horizon { near: (at + 256) * MIB, far: (at + 256) * MIB, block_bytes: 64 * MIB };
+            let horizon = Horizon {
+                near: (at + 256) * MIB,
+                far: (at + 256) * MIB,
+                block_bytes: 64 * MIB,
+                is_behind_kernel: false,
+            };
             pattern.record(&(at * MIB..(at + 1) * MIB), outlook, horizon, Instant::now).ahead
         });
         all.filter(|ahead| !ahead.is_empty()).map(|ahead| ahead.start / MIB..ahead.end / MIB).collect()
@@ -210,7 +228,8 @@ mod tests {
         let (mut pattern, mut now, mut most) = (Pattern::default(), Instant::now(), 0);
         let mut in_flight: VecDeque<(Range<u64>, Instant)> = VecDeque::new();
         for at in (0..16 << 10).map(|mib| mib * MIB) {
-            let horizon = Horizon { near: at + 256 * MIB, far: u64::MAX, block_bytes: 64 * MIB };
+            let horizon =
+                Horizon { near: at + 256 * MIB, far: u64::MAX, block_bytes: 64 * MIB, is_behind_kernel: false };
             let ahead = pattern.record(&(at..at + MIB), outlook, horizon, || now).ahead;
             in_flight.extend((!ahead.is_empty()).then_some((ahead, now + Duration::from_millis(200))));
             most = most.max(in_flight.iter().map(|(range, _)| range.end - range.start).sum());
@@ -239,9 +258,20 @@ mod tests {
     }
 
     #[test]
-    fn short_sequences_fetch_no_more_than_they_have_read_and_strides_nothing() {
+    fn short_sequences_fetch_no_more_than_they_have_read_and_sparse_ones_nothing() {
         assert_eq!(fetches([0, 1, 50, 51, 100].into_iter(), Outlook::Unknown), [2..4, 52..54]);
         assert_eq!(fetches((0..100).step_by(2), Outlook::Unknown), []);
+    }
+
+    #[test]
+    fn the_guesses_of_the_kernel_are_not_multiplied() {
+        let fetched_mib = |is_behind_kernel, read_mib: u64| {
+            let horizon = Horizon { near: 256 * MIB, far: 256 * MIB, block_bytes: 64 * MIB, is_behind_kernel };
+            let mut pattern = Pattern::default();
+            let record = |at| pattern.record(&(at * MIB..(at + 1) * MIB), Outlook::Unknown, horizon, Instant::now);
+            (0..read_mib).map(record).map(|forecast| forecast.ahead.end / MIB).max().unwrap()
+        };
+        assert_eq!([fetched_mib(false, 8), fetched_mib(true, 8), fetched_mib(true, 16)], [256, 12, 256]);
     }
 
     #[test]
