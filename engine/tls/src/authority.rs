@@ -43,7 +43,7 @@ impl Authority {
     /// CA's certificate.
     pub(crate) fn issue(&self, names: Vec<String>, now: SystemTime) -> Result<Identity, Error> {
         let own = self.parameters();
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut server = CertificateParams::new(names)?;
         server.distinguished_name = common_name("Citius server".to_owned());
         (server.not_before, server.not_after) = ((now - BACKDATING).into(), (now + LIFETIME).into());
@@ -112,6 +112,14 @@ mod tests {
     #[test]
     fn a_token_always_gives_the_same_authority() {
         assert_eq!(&blake3::hash(&chain(&TOKEN)[1]).to_hex()[..32], "8f86aa429628ee7c4bd6ea414e94a7b1");
+    }
+
+    /// The libraries default to P-384, whose handshakes take so long that reconnecting clients starve a busy master.
+    #[test]
+    fn a_handshake_uses_only_fast_curves() {
+        let issued = Authority::of(&TOKEN).unwrap().issue(Vec::new(), SystemTime::UNIX_EPOCH + NOW).unwrap();
+        assert_eq!(KeyPair::try_from(issued.key.secret_der()).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
+        assert_eq!(citius_rpc::crypto_provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
     }
 
     #[test]

@@ -16,7 +16,9 @@ const AUTHORITY_NAME: &[u8] = b"Citius CA ";
 /// The cryptography of all TLS connections.
 #[expect(deprecated, reason = "rustls prefers aws-lc, for post-quantum key exchange; all other cryptography is ring's")]
 pub fn crypto_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    use rustls::crypto::ring::{default_provider, kx_group};
+    // rustls would begin with P-384, for which ring has no fast code.
+    CryptoProvider { kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1], ..default_provider() }
 }
 
 /// Makes [`crypto_provider`] the default of the process, which reqwest needs. An earlier default stays.
