@@ -276,7 +276,7 @@ fn a_directory_in_use_is_revalidated_without_its_reader() {
     (0..20).for_each(|number| drop(client.stat(&format!("/data/d/{number:03}")).unwrap()));
     bucket.prefix.put("d/000", vec![1]);
     bucket.requests();
-    for _ in 0..3 {
+    for _ in 0..4 {
         poll("it is listed again", || if bucket.requests().lists > 0 { Ok(()) } else { Err("not yet".to_owned()) });
     }
     assert_eq!(client.stat("/data/d/000").unwrap().length, 1);

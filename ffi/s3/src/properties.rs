@@ -157,11 +157,17 @@ pub(crate) fn replacing(old: &[(String, String)], new: Properties) -> Vec<(Strin
         .collect()
 }
 
-/// Returns the tags of a query string, ready for a document.
 pub(crate) fn decode_tags(text: &str) -> Vec<Tag> {
     form_urlencoded::parse(text.as_bytes())
-        .map(|(key, value)| Tag { key: Some(crate::xml::text(&key)), value: Some(crate::xml::text(&value)) })
+        .into_owned()
+        .map(|(key, value)| Tag { key: Some(key), value: Some(value) })
         .collect()
+}
+
+/// As [`decode_tags`], for an XML document.
+pub(crate) fn shown_tags(text: &str) -> Vec<Tag> {
+    let show = |text: Option<String>| text.as_deref().map(crate::xml::text);
+    decode_tags(text).into_iter().map(|tag| Tag { key: show(tag.key), value: show(tag.value) }).collect()
 }
 
 /// Validates tags and encodes them as a query string. Returns `None` if there are no tags.

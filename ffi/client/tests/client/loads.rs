@@ -90,8 +90,8 @@ fn asks_for_no_more_at_once_than_the_memory_holds() {
         let requested = || server.requests(Kind::Load) - before;
         SHOULD_STOP.store(false, Ordering::Relaxed);
         std::thread::scope(|scope| {
-            scope.spawn(|| interruptible(|| SHOULD_STOP.load(Ordering::Relaxed), load));
-            while requested() < 4 {
+            let loading = scope.spawn(|| interruptible(|| SHOULD_STOP.load(Ordering::Relaxed), load));
+            while requested() < 4 && !loading.is_finished() {
                 std::thread::sleep(Duration::from_millis(5));
             }
             // Gives a fifth request the time to arrive.

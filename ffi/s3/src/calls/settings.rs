@@ -6,7 +6,7 @@ use crate::access::no_acls;
 use crate::cors;
 use crate::error::Result;
 use crate::names::owner;
-use crate::properties::{BUCKET_TAGS_MAX, CORS, OBJECT_TAGS_MAX, TAGS, decode_tags, encode_tags, find};
+use crate::properties::{BUCKET_TAGS_MAX, CORS, OBJECT_TAGS_MAX, TAGS, encode_tags, find, shown_tags};
 use citius_client::{EntryKind, FileInfo};
 use citius_wire::ObjectChange;
 use s3s::dto::{self, AccessControlPolicy, Grant, Grantee, Owner, Permission, Type};
@@ -47,7 +47,7 @@ impl Calls {
     ) -> Result<dto::GetBucketTaggingOutput> {
         let properties = self.client.directory_properties(&self.find_bucket(&input.bucket).await?.path).await?;
         let tags = find(&properties, TAGS).ok_or_else(|| not_configured("NoSuchTagSet"))?;
-        Ok(dto::GetBucketTaggingOutput { tag_set: decode_tags(tags) })
+        Ok(dto::GetBucketTaggingOutput { tag_set: shown_tags(tags) })
     }
 
     pub(super) async fn put_bucket_tagging(
@@ -72,7 +72,7 @@ impl Calls {
         self.check_current(&input.bucket, &input.key, input.version_id.as_deref()).await?;
         let object = self.open(&input.bucket, &input.key).await?.with_stored_metadata().await?;
         Ok(dto::GetObjectTaggingOutput {
-            tag_set: decode_tags(find(&object.properties, TAGS).unwrap_or_default()),
+            tag_set: shown_tags(find(&object.properties, TAGS).unwrap_or_default()),
             version_id: None,
         })
     }

@@ -73,8 +73,9 @@ impl FileState {
         }
         let index = version.block_index(read.start);
         let now = || self.client.config.runtime.now();
+        let total_bytes = self.client.memory_bytes() / MEMORY_PARTS;
         let mut pattern = self.pattern.lock();
-        let horizon = self.horizon(version, read, pattern.share_bytes);
+        let horizon = self.horizon(version, read, pattern.share_bytes.unwrap_or(total_bytes));
         let Forecast { ahead, sequence_bytes } = pattern.record(read, outlook, horizon, now);
         let room_bytes = horizon.near.min(horizon.far).saturating_sub(read.end);
         let skipped = if version.may_prefetch { pattern.skips.record(read, room_bytes, now) } else { Vec::new() };
@@ -85,7 +86,7 @@ impl FileState {
         } else if !ahead.is_empty() {
             // The part of the block that has been read counts too, because it is evicted only with the rest.
             let block_start = u64::from(index) * horizon.block_bytes;
-            pattern.share_bytes = self.share(ahead.end.min(version.info.length) - block_start);
+            pattern.share_bytes = self.share(ahead.end.min(version.info.length) - block_start, total_bytes);
         }
         if pattern.share_bytes.is_some_and(|bytes| bytes < version.block_length(index).into()) {
             pattern.crowded_block = Some(index);
@@ -107,12 +108,12 @@ impl FileState {
         Progress { sequence_bytes, is_crowded }
     }
 
-    fn horizon(&self, version: &Version, read: &Range<u64>, share_bytes: Option<u64>) -> Horizon {
+    fn horizon(&self, version: &Version, read: &Range<u64>, share_bytes: u64) -> Horizon {
         let blocks_ahead = u64::from(self.client.config.readahead_blocks);
         let block_bytes = u64::from(version.info.block_bytes);
         let near = (u64::from(version.block_index(read.start)) + 1 + blocks_ahead) * block_bytes;
         // The size of the memory is 0 (unknown) until the client has fetched the list of workers.
-        let far = match share_bytes.unwrap_or_else(|| self.client.memory_bytes() / MEMORY_PARTS) {
+        let far = match share_bytes {
             0 => near,
             bytes if blocks_ahead == 0 => near.min(read.end + bytes),
             bytes => read.end + bytes,
@@ -121,8 +122,8 @@ impl FileState {
     }
 
     /// Records the memory that this file's read-ahead needs. Returns its share of the memory, unless that is all of it.
-    fn share(self: &Arc<Self>, needed_bytes: u64) -> Option<u64> {
-        let (total_bytes, now) = (self.client.memory_bytes() / MEMORY_PARTS, self.client.config.runtime.now());
+    fn share(self: &Arc<Self>, needed_bytes: u64, total_bytes: u64) -> Option<u64> {
+        let now = self.client.config.runtime.now();
         let bytes = self.client.read_ahead_shares.lock().record(self, needed_bytes, total_bytes, now);
         // With less than a step, the file would fetch nothing ahead, and never learn of a larger share.
         Some(bytes.max(STEP_BYTES_MIN)).filter(|bytes| *bytes < total_bytes)

@@ -4,7 +4,7 @@
 //!   the gaps. Those arrive sooner than a request for each piece would.
 //! - After skips of equal length, as for a time series in an array, it fetches as many further pieces as were read.
 //!
-//! Only a reader that has waited for the store gets either, so cached files cost no further requests.
+//! Only a reader whose skips are slow gets either, so a quick reader of a cached file sends no further requests.
 
 use super::{SLOW_READ_MIN, step_of};
 use core::ops::Range;
