@@ -2,8 +2,6 @@
 
 use citius_wire::{AUTOMATIC_SYNC_INTERVAL_MS, Failure, Freshness};
 
-use crate::Since;
-
 /// The log's number for an automatic interval. Every release has stored it for a bucket whose user chose no interval.
 const LOGGED_AUTOMATIC_MS: i64 = 30_000;
 /// The log's number for a chosen interval of that length.
@@ -79,16 +77,6 @@ impl SyncInterval {
             Self::Automatic => Freshness::AGE_MS_MAX.into(),
         }
     }
-
-    /// The oldest answers that have not expired at `now_ms`.
-    #[inline]
-    pub fn since(self, now_ms: u64) -> Since {
-        match self.as_ms() {
-            0 => Since::NEVER,
-            u64::MAX => Since::EVER,
-            age_ms => Since(now_ms.saturating_sub(age_ms - 1)),
-        }
-    }
 }
 
 #[cfg(test)]
@@ -97,11 +85,7 @@ mod tests {
     use citius_wire::Status;
 
     #[test]
-    fn metadata_expires_at_the_end_of_the_interval() {
-        let interval = SyncInterval::from_ms(10).unwrap();
-        assert!(interval.since(109).accepts(100) && !interval.since(110).accepts(100));
-        assert!(!SyncInterval::from_ms(0).unwrap().since(100).accepts(100));
-        assert!(SyncInterval::from_ms(-1).unwrap().since(u64::MAX).accepts(0));
+    fn an_unknown_negative_interval_is_refused() {
         assert_eq!(SyncInterval::from_ms(-3).unwrap_err().status, Status::InvalidArgument);
     }
 

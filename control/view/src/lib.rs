@@ -43,7 +43,7 @@ pub use listing::StoreListing;
 pub use lookup::{Habits, Likely};
 pub use source::{Source, failure_of_store};
 pub use store_wait::StoreWait;
-pub use tolerance::{AgeLimit, Reliance, ScanStarts, Since, Tolerance};
+pub use tolerance::{AgeLimit, ScanStarts, Since, Tolerance};
 
 /// The master or standby that owns a view.
 #[async_trait::async_trait]

@@ -7,7 +7,7 @@ use citius_understore::{Page, Pages};
 use citius_wire::{Failure, NamespacePath, Status};
 use futures::StreamExt;
 
-use crate::cache::{Trust, found_entries};
+use crate::cache::{ListedFor, found_entries};
 use crate::stale::since_while_away;
 use crate::{ListedPage, ListingStamp, Since, Source, StoreWait, SyncInterval, Tolerance, View, failure_of_store};
 
@@ -18,7 +18,7 @@ pub struct StoreListing {
     after: String,
     /// How old a cached page may be.
     tolerance: Tolerance,
-    trust: Trust,
+    purpose: ListedFor,
     /// The listing in the under-store, which starts at the first cache miss.
     request: Option<Request>,
     /// The number of names seen so far that Citius cannot represent.
@@ -46,7 +46,7 @@ impl View {
     ) -> Result<(StoreListing, ListedPage), Failure> {
         let begin = |since| {
             let view = self.shared();
-            let mut listing = StoreListing::new(source, path, after, Tolerance { since, ..tolerance }, Trust::Replaces);
+            let mut listing = StoreListing::new(source, path, after, Tolerance { since, ..tolerance }, ListedFor::Reader);
             async move { listing.next(&view).await.map(|page| (listing, page)) }
         };
         let was_listed = |since| self.cache.is_listed_for_readers((source.id, source.relative(path)), since);
@@ -68,12 +68,12 @@ impl StoreListing {
         path: &NamespacePath,
         after: &str,
         tolerance: Tolerance,
-        trust: Trust,
+        purpose: ListedFor,
     ) -> Self {
         let source = Arc::clone(source);
         let path = path.clone();
         let after = after.to_owned();
-        Self { source, path, after, tolerance, trust, request: None, unnameable: 0 }
+        Self { source, path, after, tolerance, purpose, request: None, unnameable: 0 }
     }
 
     /// The next page. It has no entries only at the end.
@@ -98,16 +98,16 @@ impl StoreListing {
         }
         let directory = (self.source.id, self.source.relative(&self.path));
         let look_up = || {
-            let is_listed = self.trust == Trust::Assumes || view.cache.is_listed_for_readers(directory, since);
+            let is_listed = self.purpose == ListedFor::Change || view.cache.is_listed_for_readers(directory, since);
             is_listed.then(|| view.cache.page(directory, &self.after, since))?
         };
-        let page = match self.trust {
-            Trust::Replaces if self.after.is_empty() => {
+        let page = match self.purpose {
+            ListedFor::Reader if self.after.is_empty() => {
                 view.first_cached_page(&self.source, &self.path, &self.tolerance, look_up).await?
             }
             _ => look_up()?,
         };
-        if self.trust == Trust::Replaces && (self.after.is_empty() || !page.entries.is_empty()) {
+        if self.purpose == ListedFor::Reader && (self.after.is_empty() || !page.entries.is_empty()) {
             self.source.checked()?.traffic().count_saved(1);
         }
         Some(page)
@@ -135,7 +135,7 @@ impl StoreListing {
             if let (Some(stamp), Err(Failure { status: Status::NotFound | Status::NotADirectory, .. })) =
                 (&*stamp, &page)
             {
-                cache.keep_page(stamp, None, &[], self.trust);
+                cache.keep_page(stamp, None, &[], self.purpose);
             }
             let Page { entries, refused } = page?;
             self.source.outage.note_answer();
@@ -144,7 +144,7 @@ impl StoreListing {
         drop(wait);
         let page = ListedPage { entries: found_entries(*id, directory, listed), at_ms: *at_ms };
         let after = (self.unnameable == 0).then_some(&*self.after);
-        let keep = |stamp| cache.keep_page(stamp, after, &page.entries, self.trust);
+        let keep = |stamp| cache.keep_page(stamp, after, &page.entries, self.purpose);
         let unexpected = stamp.as_ref().map(keep).unwrap_or_default();
         view.host.note_page(&self.source, directory, &page.entries, &unexpected);
         if !unexpected.is_empty() {

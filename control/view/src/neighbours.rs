@@ -6,13 +6,13 @@
 
 use std::sync::{Arc, Weak};
 
-use citius_wire::{Failure, LIST_PAGE_ENTRIES_MAX, MountId, NamespacePath, Status, split};
+use citius_wire::{Failure, LIST_PAGE_ENTRIES_MAX, MountId, NamespacePath, split};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 
-use crate::cache::Trust;
-use crate::{Found, Habits, Reliance, Since, Source, StoreListing, SyncInterval, Tolerance, View};
+use crate::cache::ListedFor;
+use crate::{AgeLimit, Found, Habits, Since, Source, StoreListing, SyncInterval, Tolerance, View};
 
 /// The minimum time between two such listings of one directory. Without it, each name in a large directory might list
 /// another page.
@@ -47,13 +47,14 @@ impl RunningListings {
 impl View {
     /// Looks up in the cache a path that the caller wants to create, in a directory that exists. Lists that directory
     /// first if this is likely to save requests.
-    pub async fn assume_new(&self, source: &Arc<Source>, path: &NamespacePath, reliance: Reliance) -> Option<Found> {
-        let (id, store_path, now_ms) = (source.id, source.relative(path), self.host.now_ms());
-        let since = reliance.interval(source.interval).since(now_ms);
+    pub async fn assume_new(&self, source: &Arc<Source>, path: &NamespacePath, limit: AgeLimit) -> Option<Found> {
+        let (id, store_path) = (source.id, source.relative(path));
+        let since = self.tolerance(source, limit.for_name(store_path)).since;
         let found = self.cached_or_missing(source, path, since);
         // The listing must also answer the lookups that a POSIX mount makes before its creates.
-        let strictest = if source.interval == SyncInterval::Automatic { Reliance::Recent } else { reliance };
-        let is_aging = |listed_ms| now_ms >= listed_ms + strictest.interval(source.interval).as_ms() / 4 * 3;
+        let strictest = if source.interval == SyncInterval::Automatic { AgeLimit::Recent } else { limit };
+        let Tolerance { now_ms, lifetime_ms, .. } = self.tolerance(source, strictest.for_name(store_path));
+        let is_aging = |listed_ms: u64| now_ms >= listed_ms.saturating_add(lifetime_ms / 4 * 3);
         if matches!(self.cache.last(id, store_path), Some(Found::File(_)))
             || !self.cache.listed_around_ms(id, store_path).is_none_or(is_aging)
         {
@@ -70,35 +71,19 @@ impl View {
 
     /// Returns the cached file or directory at a path that the caller wants to change. An expired listing of the parent is
     /// refreshed, because a program that has listed a directory will probably go on to its other files.
-    pub async fn assume_existing(
-        &self,
-        source: &Arc<Source>,
-        path: &NamespacePath,
-        reliance: Reliance,
-    ) -> Option<Found> {
-        let since = |reliance: Reliance| reliance.interval(source.interval).since(self.host.now_ms());
-        let found = match self.cached_or_missing(source, path, since(reliance.for_directory())) {
+    pub async fn assume_existing(&self, source: &Arc<Source>, path: &NamespacePath, limit: AgeLimit) -> Option<Found> {
+        let store_path = source.relative(path);
+        let since = |limit| self.tolerance(source, limit).since;
+        let found = match self.cached_or_missing(source, path, since(limit.for_name(store_path).for_directory())) {
             Some(directory @ Found::Directory { .. }) => directory,
-            _ if let Some(found) = self.cached_or_missing(source, path, since(reliance)) => found,
+            _ if limit == AgeLimit::Zero => return None,
+            _ if let Some(found) = self.cached_or_missing(source, path, since(limit)) => found,
             _ => {
-                self.cache.listed_around_ms(source.id, source.relative(path))?;
-                self.list_and_look_up(source, path, since(reliance)).await?
+                self.cache.listed_around_ms(source.id, store_path)?;
+                self.list_and_look_up(source, path, since(limit)).await?
             }
         };
         (found != Found::Nothing).then_some(found)
-    }
-
-    /// Whether a listing within the sync interval shows that a path is missing.
-    pub fn is_listed_as_missing(&self, source: &Source, path: &NamespacePath) -> bool {
-        self.is_missing_since(source, path, source.interval.since(self.host.now_ms()))
-    }
-
-    /// Lists the part of a directory around `path`, and returns whether the path is missing.
-    pub async fn lists_as_missing(&self, source: &Arc<Source>, path: &NamespacePath) -> bool {
-        match self.list_around(source, path, Trust::Confirms).await {
-            Ok(()) => self.is_listed_as_missing(source, path),
-            Err(failure) => source.accepts(path) && failure.status == Status::NotFound,
-        }
     }
 
     /// Whether a listing shows that `path` is missing, and may be used to answer `reader`.
@@ -120,7 +105,7 @@ impl View {
         let is_tolerant = is_read || reader.writes_behind || tolerance.has_own_limit;
         let since = match is_tolerant {
             true => tolerance.since,
-            false => Reliance::Recent.interval(source.interval).since(tolerance.now_ms),
+            false => Tolerance::new(source.interval, AgeLimit::Recent, tolerance.now_ms).since,
         };
         self.is_missing_since(source, path, since)
             || source.is_listed_object_store()
@@ -155,7 +140,7 @@ impl View {
     async fn list_and_look_up(&self, source: &Arc<Source>, path: &NamespacePath, since: Since) -> Option<Found> {
         let directory = (source.id, split(source.relative(path)).0.to_owned());
         match self.running_listings.enter(directory, || self.may_list(source, path))? {
-            Turn::List(_held) => Box::pin(self.list_around(source, path, Trust::Assumes)).await.ok()?,
+            Turn::List(_held) => Box::pin(self.list_around(source, path, ListedFor::Change)).await.ok()?,
             Turn::Wait(lock) => drop(lock.read().await),
         }
         self.cached_or_missing(source, path, since)
@@ -166,12 +151,12 @@ impl View {
         &self,
         source: &Arc<Source>,
         path: &NamespacePath,
-        trust: Trust,
+        purpose: ListedFor,
     ) -> Result<(), Failure> {
         let Some(directory) = path.parent() else { return Ok(()) };
         let after = self.cache.name_before(source.id, source.relative(path));
-        let uncached = Tolerance::of_mount(SyncInterval::Zero, self.host.now_ms());
-        let mut listing = StoreListing::new(source, &directory, &after, uncached, trust);
+        let uncached = self.tolerance(source, AgeLimit::Zero);
+        let mut listing = StoreListing::new(source, &directory, &after, uncached, purpose);
         // A page that is not full is normally the last one. Read once more, which then costs no request, so that the cache
         // learns where the directory ends.
         if (1..LIST_PAGE_ENTRIES_MAX).contains(&listing.next(self).await?.entries.len()) {

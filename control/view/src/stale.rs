@@ -6,7 +6,7 @@
 
 use citius_wire::{Cause, Failure, NamespacePath, Status};
 
-use crate::{Found, Habits, Since, Source, StoreWait, SyncInterval, Tolerance, View};
+use crate::{AgeLimit, Found, Habits, Since, Source, StoreWait, SyncInterval, Tolerance, View};
 
 /// The error for a name that was missing before the outage. It is final, because programs look for optional files all
 /// the time: Spark asks for `_spark_metadata` before each query, and would wait for its time limit.
@@ -20,7 +20,7 @@ pub(crate) fn since_while_away(source: &Source, tolerance: &Tolerance) -> Option
     let interval_ms = Some(source.interval.as_ms()).filter(|ms| (1..u64::MAX).contains(ms) && !tolerance.is_binding)?;
     let stale = source.stale_if_error.filter(|stale| !stale.is_zero() && source.is_remote())?;
     let age_ms = interval_ms.saturating_add(stale.as_millis().try_into().unwrap_or(u64::MAX));
-    Some(SyncInterval::Millis(age_ms).since(tolerance.now_ms))
+    Some(Tolerance::of_interval(SyncInterval::Millis(age_ms), tolerance.now_ms).since)
 }
 
 /// Whether a reader gets any answer within the mount's interval while the store is away. Each write of an `async-through`
@@ -55,7 +55,8 @@ impl View {
         reader: Habits,
     ) -> Option<Result<Found, Failure>> {
         let (found, at_ms) = self.cache.last_known(source.id, source.relative(path))?;
-        if outlasts_outage(tolerance, reader) && source.interval.since(tolerance.now_ms).accepts(at_ms) {
+        let of_mount = Tolerance::new(source.interval, AgeLimit::OfMount, tolerance.now_ms);
+        if outlasts_outage(tolerance, reader) && of_mount.since.accepts(at_ms) {
             return Some(Ok(found));
         }
         let answer = if found == Found::Nothing { Err(unknown_while_away(path)) } else { Ok(found) };

@@ -1,12 +1,12 @@
-//! Decides which cached answers a request may get, from its [`Freshness`] and the sync interval of its mount. The rest of
-//! the view only compares.
+//! Decides which cached answers a request may get. [`Tolerance::new`] does that for every read and every change, from the
+//! request's [`AgeLimit`] and the sync interval of its mount. The rest of the view and the master only compare.
 
 use std::num::NonZeroUsize;
 
-use citius_wire::{Freshness, Login};
+use citius_wire::{Freshness, Login, is_in_staging_directory};
 use lru::LruCache;
 
-use crate::{Found, SyncInterval};
+use crate::{Found, Source, SyncInterval, View};
 
 /// The greatest age of the cached metadata against which a change is checked, if its caller waits for the store anyway.
 const RECENT_MS: u64 = 4_000;
@@ -30,23 +30,35 @@ impl Since {
     }
 }
 
-/// The limit of a client for one request. The default accepts no cached answer that it can refuse.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct AgeLimit {
-    freshness: Freshness,
-    /// Whether the limit also holds if a user has set a longer sync interval, or allows stale answers.
-    is_binding: bool,
-    /// When the request's scan began.
-    start_ms: Option<u64>,
+/// How old the answers to one request may be, in whichever mount.
+///
+/// The cache can only allow a change. The change's request to the store then carries a condition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AgeLimit {
+    /// The store is asked.
+    Zero,
+    /// A second, or a few with a longer sync interval. It is for a change whose caller waits for the store anyway.
+    Recent,
+    /// The whole sync interval. It is for the master's own lookups, and for a change that does not wait for the store.
+    OfMount,
+    /// The limit that a client has named for a read.
+    Named {
+        /// As the request or the login has it.
+        freshness: Freshness,
+        /// Whether the limit also holds if a user has set a longer sync interval, or allows stale answers.
+        is_binding: bool,
+        /// When the request's scan began.
+        start_ms: Option<u64>,
+    },
 }
 
 impl AgeLimit {
-    /// The limit of a client's requests that name none.
+    /// The limit of a client's reads that name none.
     pub fn of(login: &Login) -> Self {
-        Self { freshness: Freshness::of(login), is_binding: login.consistency.asks_store, start_ms: None }
+        Self::Named { freshness: Freshness::of(login), is_binding: login.consistency.asks_store, start_ms: None }
     }
 
-    /// The limit of a request that may name its freshness.
+    /// The limit of a read that may name its freshness.
     pub fn within(self, freshness: Option<Freshness>, starts: &mut ScanStarts, now_ms: u64) -> Self {
         let Some(freshness @ Freshness { age_ms, start_id, .. }) = freshness else { return self };
         let start_ms = (start_id != 0).then(|| {
@@ -54,7 +66,18 @@ impl AgeLimit {
             *start_ms = now_ms.saturating_sub(age_ms.into()).min(*start_ms);
             *start_ms
         });
-        Self { freshness, start_ms, ..self }
+        Self::Named { freshness, is_binding: matches!(self, Self::Named { is_binding: true, .. }), start_ms }
+    }
+
+    /// The limit for checking only that a directory exists, on which no file's content depends.
+    pub fn for_directory(self) -> Self {
+        if self == Self::Zero { self } else { Self::OfMount }
+    }
+
+    /// The limit for checking that a path is free, or is a directory. Hadoop and Spark create, rename and delete a
+    /// directory for each task, in a staging directory that only their job uses.
+    pub fn for_name(self, store_path: &str) -> Self {
+        if is_in_staging_directory(store_path) { Self::OfMount } else { self }
     }
 }
 
@@ -65,35 +88,6 @@ pub struct ScanStarts(LruCache<u64, u64>);
 impl Default for ScanStarts {
     fn default() -> Self {
         Self(LruCache::sparse(STARTS_MAX))
-    }
-}
-
-/// How far the check of a create, a delete or a rename relies on the cache. The cache can only allow a change, whose
-/// request to the store then carries a condition.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Reliance {
-    /// The store is asked.
-    Never,
-    /// The metadata is at most a second old, or a few with a longer sync interval.
-    Recent,
-    /// The metadata serves for the whole sync interval, because the caller does not want to wait for the store.
-    Cached,
-}
-
-impl Reliance {
-    /// The reliance for checking only that a directory exists. Older metadata is good enough for that, because no file
-    /// content depends on it.
-    pub fn for_directory(self) -> Self {
-        if self == Self::Never { self } else { Self::Cached }
-    }
-
-    /// The interval for the check, in a mount with this sync interval.
-    pub fn interval(self, of_mount: SyncInterval) -> SyncInterval {
-        match self {
-            Self::Never => SyncInterval::Zero,
-            Self::Recent => SyncInterval::Millis(of_mount.outside_scans().as_ms().min(RECENT_MS)),
-            Self::Cached => of_mount,
-        }
     }
 }
 
@@ -114,11 +108,23 @@ pub struct Tolerance {
     pub(crate) is_binding: bool,
 }
 
+impl View {
+    /// The tolerance of a request that arrives now.
+    pub fn tolerance(&self, source: &Source, limit: AgeLimit) -> Tolerance {
+        Tolerance::new(source.interval, limit, self.host.now_ms())
+    }
+}
+
 impl Tolerance {
-    /// The tolerance of a request that has no limit: the mount's interval decides.
+    /// Accepts every answer within an interval.
     #[inline]
-    pub fn of_mount(interval: SyncInterval, now_ms: u64) -> Self {
-        let (since, lifetime_ms) = (interval.since(now_ms), interval.as_ms());
+    pub(crate) fn of_interval(interval: SyncInterval, now_ms: u64) -> Self {
+        let lifetime_ms = interval.as_ms();
+        let since = match lifetime_ms {
+            0 => Since::NEVER,
+            u64::MAX => Since::EVER,
+            age_ms => Since(now_ms.saturating_sub(age_ms - 1)),
+        };
         Self {
             now_ms,
             since,
@@ -130,12 +136,26 @@ impl Tolerance {
         }
     }
 
-    /// The tolerance of a client's request in a mount with this sync interval.
+    /// The tolerance of a request in a mount with this sync interval.
     #[inline]
-    pub fn new(interval: SyncInterval, AgeLimit { freshness, is_binding, start_ms }: AgeLimit, now_ms: u64) -> Self {
-        if interval != SyncInterval::Automatic && !is_binding {
-            return Self::of_mount(interval, now_ms);
-        }
+    pub fn new(interval: SyncInterval, limit: AgeLimit, now_ms: u64) -> Self {
+        let interval = match limit {
+            AgeLimit::Named { freshness, is_binding, start_ms } if is_binding || interval == SyncInterval::Automatic => {
+                return Self::of_named_limit(interval, (freshness, is_binding, start_ms), now_ms);
+            }
+            AgeLimit::Named { .. } | AgeLimit::OfMount => interval,
+            AgeLimit::Recent => SyncInterval::Millis(interval.outside_scans().as_ms().min(RECENT_MS)),
+            AgeLimit::Zero => SyncInterval::Zero,
+        };
+        Self::of_interval(interval, now_ms)
+    }
+
+    #[inline]
+    fn of_named_limit(
+        interval: SyncInterval,
+        (freshness, is_binding, start_ms): (Freshness, bool, Option<u64>),
+        now_ms: u64,
+    ) -> Self {
         let limit = |ms: u64| interval.as_ms().min(ms).min(Freshness::AGE_MS_MAX.into());
         let age_ms = limit(start_ms.map_or(freshness.age_ms.into(), |start_ms| now_ms.saturating_sub(start_ms)));
         let is_scan = limit(freshness.scan_ms.into()) > 0;
@@ -184,7 +204,7 @@ mod tests {
     #[test]
     fn a_chosen_interval_replaces_every_limit_but_that_of_a_client_that_asks_the_store() {
         let limits = |age_ms, scan_ms, is_binding| {
-            let age_limit = AgeLimit {
+            let age_limit = AgeLimit::Named {
                 freshness: Freshness { age_ms, scan_ms, ..Freshness::default() },
                 is_binding,
                 start_ms: None,
@@ -198,11 +218,32 @@ mod tests {
     }
 
     #[test]
+    fn metadata_expires_at_the_end_of_the_interval() {
+        let since = |ms, now_ms| Tolerance::new(SyncInterval::from_ms(ms).unwrap(), AgeLimit::OfMount, now_ms).since;
+        assert!(since(10, 109).accepts(100) && !since(10, 110).accepts(100));
+        assert!(!since(0, 100).accepts(100));
+        assert!(since(-1, u64::MAX).accepts(0));
+    }
+
+    #[test]
+    fn a_change_relies_on_old_answers_only_for_directories_and_in_a_staging_directory() {
+        let ages = |limit| {
+            let intervals = [Automatic, Zero, Millis(100), Millis(60_000)];
+            intervals.map(|interval| Tolerance::new(interval, limit, 100_000).lifetime_ms)
+        };
+        assert_eq!(ages(AgeLimit::Recent.for_name("table/part")), [1_000, 0, 100, 4_000]);
+        assert_eq!(ages(AgeLimit::Zero.for_name("table/_temporary").for_directory()), [0; 4]);
+        for limit in [AgeLimit::Recent.for_directory(), AgeLimit::Zero.for_name("table/_temporary/0")] {
+            assert_eq!(ages(limit), [30_000, 0, 100, 60_000]);
+        }
+    }
+
+    #[test]
     fn a_slower_request_of_a_scan_accepts_what_an_earlier_one_has_fetched() {
         let mut starts = ScanStarts::default();
         let mut since = |start_id, age_ms, now_ms| {
             let freshness = Freshness { age_ms, trusts_missing: true, scan_ms: 1_000, start_id };
-            Tolerance::new(Automatic, AgeLimit::default().within(Some(freshness), &mut starts, now_ms), now_ms + 5)
+            Tolerance::new(Automatic, AgeLimit::Zero.within(Some(freshness), &mut starts, now_ms), now_ms + 5)
                 .since
                 .0
         };

@@ -7,7 +7,7 @@ use crate::callers::Principal;
 use crate::namespace::labels::Ask;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
 use crate::state::{Change, RESERVED_ATTRIBUTE_PREFIX};
-use crate::view::Reliance;
+use crate::view::AgeLimit;
 
 impl Settings {
     /// Validates a change of attributes before it is logged. The path must exist or be open for writing: Spark, for
@@ -17,13 +17,13 @@ impl Settings {
         principal: &Principal,
         path: &NamespacePath,
         attributes: &Attributes,
-        reliance: Reliance,
+        age_limit: AgeLimit,
     ) -> Result<Option<Change>, Failure> {
         attributes.check()?;
         // Only a modification time is tied to one version of the file. For other attributes it is enough to know that
         // the path exists.
-        let reliance = if attributes.modified.is_some() { reliance } else { reliance.for_directory() };
-        let resolved = self.resolver.resolve_existing_or_written(path, reliance).await?;
+        let age_limit = if attributes.modified.is_some() { age_limit } else { age_limit.for_directory() };
+        let resolved = self.resolver.resolve_existing_or_written(path, age_limit).await?;
         self.resolver.learn_label(&resolved, path, Ask::IfLikely).await?;
         let is_default = |mode| principal.is_posix_mount() && self.shown_default_mode(&resolved, path) == Some(mode);
         let mut attributes = Box::new(attributes.clone());
@@ -64,7 +64,7 @@ impl Settings {
         &self,
         path: &NamespacePath,
         change: &ExtendedChange,
-        reliance: Reliance,
+        age_limit: AgeLimit,
     ) -> Result<Change, Failure> {
         if change.name.starts_with(RESERVED_ATTRIBUTE_PREFIX) {
             let message = format!(
@@ -72,7 +72,7 @@ impl Settings {
             );
             return Err(Failure::new(Status::PermissionDenied, message));
         }
-        let resolved = self.resolver.resolve_existing_or_written(path, reliance.for_directory()).await?;
+        let resolved = self.resolver.resolve_existing_or_written(path, age_limit.for_directory()).await?;
         Ok(Change::SetExtendedAttribute { mount: resolved.mounted.id, change: Box::new(change.clone()) })
     }
 }

@@ -18,7 +18,7 @@ use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Caller, Change, Exchange, ExchangeChange, IntentId, Reply, State};
 use crate::stored_attributes::Use;
-use crate::view::Reliance;
+use crate::view::AgeLimit;
 
 /// How often an interrupted exchange of two paths tries to continue. A rename that it has already logged is retried
 /// separately, with its own backoff.
@@ -131,7 +131,7 @@ impl Intents {
                 &to,
                 false,
                 Links::Seen,
-                Reliance::Never,
+                AgeLimit::Zero,
                 &BatchCache::new(1, self.leader.key_prefix()),
             )
             .await?;

@@ -33,7 +33,7 @@ use crate::namespace::renamed::RenameStart;
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId, Upload};
 use crate::stores::table::Mounted;
-use crate::view::{Found, FoundFile, StoreWait};
+use crate::view::{AgeLimit, Found, FoundFile, StoreWait};
 
 /// Limit for the under-store changes (intents) that one group of batched operations runs concurrently.
 const CONCURRENT_MAX: usize = 32;
@@ -366,7 +366,7 @@ impl Intents {
     /// not a given, because removing an object can uncover a directory of the same name.
     fn leaves_nothing(&self, mounted: &Mounted, intent: &Intent) -> bool {
         let hidden = format!("{}{ESCAPE}", intent.store_path);
-        let is_fresh = |at_ms| mounted.interval.since(self.leader.now_ms()).accepts(at_ms);
+        let is_fresh = |at_ms| self.resolver.view.tolerance(mounted, AgeLimit::OfMount).since.accepts(at_ms);
         mounted.is_listed_object_store()
             && matches!(intent.action, Action::Delete { recursive: false, .. } | Action::Rename { .. })
             && !intent.moves_overlay_file

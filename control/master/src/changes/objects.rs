@@ -15,7 +15,7 @@ use crate::namespace::resolve::{PathEntry, ResolvedPath, not_a_directory, not_fo
 use crate::state::{AccessChange, Change, Credential, check_access_key};
 use crate::stores::keyring::is_encrypted;
 use crate::stores::table::Mounted;
-use crate::view::Reliance;
+use crate::view::AgeLimit;
 
 impl Intents {
     /// Validates an S3-style object operation, and returns the change to append to the log. The caller must hold the
@@ -83,7 +83,7 @@ impl Intents {
             && !has_writer
             && self.leader.state(|state| state.may_vanish(&path))
         {
-            return self.prepare_delete_of(&resolved, &path, false, Reliance::Never).await;
+            return self.prepare_delete_of(&resolved, &path, false, AgeLimit::Zero).await;
         }
         match (operation, version_of(&resolved.entry, &path)?) {
             (ObjectOperation::DeleteFile(..), None) => {
@@ -107,7 +107,7 @@ impl Intents {
         let directory =
             if matches!(operation, ObjectOperation::DeleteFile(..)) { path.parent() } else { Some(path.clone()) };
         self.check_no_link(directory, &resolved.mounted.path).await?;
-        let delete = self.prepare_delete_of(&resolved, &path, false, Reliance::Never).await;
+        let delete = self.prepare_delete_of(&resolved, &path, false, AgeLimit::Zero).await;
         match (bucket, operation, &delete) {
             (Some(_), _, Ok(_)) => self.keep_ancestor(&principal.user, &resolved.mounted, &path).await?,
             // The directory stays for its entries, but the key `dir/` goes.

@@ -20,7 +20,7 @@ use crate::namespace::batch_cache::{BatchCache, Directory};
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found};
 use crate::state::{Action, Change, Overlay, PendingChange, PriorVersions, State};
 use crate::stored_attributes::{SeenFile, Use};
-use crate::view::{FoundFile, Likely, Reliance};
+use crate::view::{FoundFile, Likely, AgeLimit};
 
 impl Intents {
     /// Validates a mkdir and returns the change to log.
@@ -33,7 +33,7 @@ impl Intents {
         path: &NamespacePath,
         parents: bool,
         attributes: Option<&Attributes>,
-        reliance: Reliance,
+        age_limit: AgeLimit,
         batch_cache: &BatchCache,
     ) -> Result<Option<Change>, Failure> {
         let user = &*principal.user;
@@ -46,11 +46,11 @@ impl Intents {
         // The cache may wrongly say that the path is free, and the directory marker could then replace another
         // program's object. So use the cache only if the path is checked again later: by a conditional write, or when a
         // deferred mkdir is applied to the bucket.
-        let assumed = match reliance == Reliance::Cached || self.checks_new_directories(path) {
-            true => self.resolver.assume_new(path, reliance, batch_cache).await,
+        let assumed = match age_limit == AgeLimit::OfMount || self.checks_new_directories(path) {
+            true => self.resolver.assume_new(path, age_limit, batch_cache).await,
             false => None,
         };
-        self.resolver.assume_parent(path, reliance, batch_cache);
+        self.resolver.assume_parent(path, age_limit, batch_cache);
         let (resolved, directory) = match assumed {
             Some(resolved) if matches!(resolved.entry, PathEntry::Missing) => (resolved, None),
             _ => self.resolver.resolve_in_directory(path, batch_cache).await?,
@@ -90,7 +90,7 @@ impl Intents {
             self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
             if principal.is_s3_endpoint() {
                 let mut made =
-                    Box::pin(self.ensure_parent(principal, &resolved, path, directory, Some(reliance), batch_cache))
+                    Box::pin(self.ensure_parent(principal, &resolved, path, directory, Some(age_limit), batch_cache))
                         .await?;
                 made.push(path.clone());
                 self.note_new_directories(principal, made).await?;
@@ -142,14 +142,14 @@ impl Intents {
         path: &NamespacePath,
         recursive: bool,
         links: Links,
-        reliance: Reliance,
+        age_limit: AgeLimit,
         seen: Option<Option<FileKey>>,
     ) -> Result<Change, Failure> {
         let must_ask = recursive || self.leader.state(|state| state.metadata().must_see_removal(path));
-        let reliance = if must_ask { Reliance::Never } else { reliance };
-        let resolved = self.resolver.resolve_existing_or_written(path, reliance).await?;
+        let age_limit = if must_ask { AgeLimit::Zero } else { age_limit };
+        let resolved = self.resolver.resolve_existing_or_written(path, age_limit).await?;
         seen.map_or(Ok(()), |seen| self.check_seen(&resolved, path, seen))?;
-        self.prepare_delete_of(&resolved.seen_with(links), path, recursive, reliance).await
+        self.prepare_delete_of(&resolved.seen_with(links), path, recursive, age_limit).await
     }
 
     pub(crate) async fn prepare_delete_of(
@@ -157,17 +157,17 @@ impl Intents {
         resolved: &ResolvedPath,
         path: &NamespacePath,
         recursive: bool,
-        reliance: Reliance,
+        age_limit: AgeLimit,
     ) -> Result<Change, Failure> {
         if !recursive && matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. }) {
-            self.check_empty(resolved, path, reliance).await?;
+            self.check_empty(resolved, path, age_limit).await?;
         }
         resolved.mounted.check_writable(path)?;
         if matches!(resolved.entry, PathEntry::Directory { is_mount: false, .. }) {
             Box::pin(self.resolver.stored.load_tree(path)).await?;
         }
         let action = Action::Delete { path: path.as_str().to_owned(), recursive };
-        let versions = PriorVersions { source: self.version_to_replace(resolved, path, reliance).await?, target: None };
+        let versions = PriorVersions { source: self.version_to_replace(resolved, path, age_limit).await?, target: None };
         Ok(begin_intent(resolved.mounted.id, action, versions))
     }
 
@@ -177,7 +177,7 @@ impl Intents {
         to: &NamespacePath,
         overwrite: bool,
         links: Links,
-        reliance: Reliance,
+        age_limit: AgeLimit,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
         // Use cached metadata only if the store has nothing of the source. Otherwise the store must be asked about the
@@ -186,16 +186,16 @@ impl Intents {
             state.pending().is_deferred_directory(from)
                 || state.tree().file_at(from).is_some() && state.pending().replaced_token(from).is_none()
         });
-        let reliance = if is_in_log { reliance } else { Reliance::Never };
+        let age_limit = if is_in_log { age_limit } else { AgeLimit::Zero };
         let source = async {
-            match self.resolver.assume_existing(from, reliance).await {
+            match self.resolver.assume_existing(from, age_limit).await {
                 Some(assumed) => Ok(assumed),
                 None => self.resolver.resolve_uncached(from).await,
             }
         };
         let target = async {
-            match self.resolver.assume_new(to, reliance, batch_cache).await {
-                Some(assumed) if assumed.entry.may_be_taken(overwrite && reliance == Reliance::Cached) => Ok(assumed),
+            match self.resolver.assume_new(to, age_limit, batch_cache).await {
+                Some(assumed) if assumed.entry.may_be_taken(overwrite && age_limit == AgeLimit::OfMount) => Ok(assumed),
                 _ => self.resolver.resolve_likely(to, Likely::DirectoryOrNothing).await,
             }
         };
@@ -232,8 +232,8 @@ impl Intents {
         }
         source.mounted.check_writable(from)?;
         let versions = PriorVersions {
-            source: self.version_to_replace(&source, from, reliance).await?,
-            target: self.version_to_replace(&target, to, reliance).await?,
+            source: self.version_to_replace(&source, from, age_limit).await?,
+            target: self.version_to_replace(&target, to, age_limit).await?,
         };
         if target.mounted.id == source.mounted.id {
             if is_directory {
@@ -305,12 +305,12 @@ impl Intents {
         &self,
         resolved: &ResolvedPath,
         path: &NamespacePath,
-        reliance: Reliance,
+        age_limit: AgeLimit,
     ) -> Result<(), Failure> {
         let mut is_empty = self.leader.state(|state| !has_entries(state, path));
         if is_empty
             && (self.leader.state(|state| state.pending().is_deferred_directory(path))
-                || self.resolver.is_cached_as_empty(&resolved.mounted, path, reliance))
+                || self.resolver.is_cached_as_empty(&resolved.mounted, path, age_limit))
         {
             return Ok(());
         }
@@ -340,7 +340,7 @@ impl Intents {
         resolved: &ResolvedPath,
         path: &NamespacePath,
         directory: Option<Arc<Directory>>,
-        parents: Option<Reliance>,
+        parents: Option<AgeLimit>,
         batch_cache: &BatchCache,
     ) -> Result<Vec<NamespacePath>, Failure> {
         let missing = match self.resolver.check_parent(path, directory, batch_cache).await {
@@ -351,13 +351,13 @@ impl Intents {
         // Refuse if an ancestor of the path is an unpersisted file, which could never be persisted once a directory
         // took its place. The caller's path lock keeps such a file from appearing after this check.
         self.leader.state(|state| state.tree().check_ancestors(path))?;
-        if let Some(reliance) = parents
+        if let Some(age_limit) = parents
             && bucket_of_keys(principal, &resolved.mounted).is_some()
         {
-            return Box::pin(self.find_new_prefixes(resolved, parent, reliance, batch_cache)).await;
+            return Box::pin(self.find_new_prefixes(resolved, parent, age_limit, batch_cache)).await;
         }
         // Another create may have made the directory since this one looked for it.
-        let made = if parents.is_some_and(|reliance| self.resolver.has_cached_parent(path, reliance)) {
+        let made = if parents.is_some_and(|age_limit| self.resolver.has_cached_parent(path, age_limit)) {
             Vec::new()
         } else {
             Box::pin(self.new_parents.share(&parent, self.make_parent(resolved, &parent, parents))).await?
@@ -371,12 +371,11 @@ impl Intents {
         &self,
         resolved: &ResolvedPath,
         parent: &NamespacePath,
-        reliance: Option<Reliance>,
+        age_limit: Option<AgeLimit>,
     ) -> Result<Vec<NamespacePath>, Failure> {
         let store_path = resolved.mounted.store_path(parent)?;
         let _recalled = Box::pin(self.leader.recall_for_path(parent)).await;
-        let has_parent = reliance.is_some_and(|reliance| self.resolver.has_cached_parent(parent, reliance))
-            || parent.parent().is_some_and(|above| self.resolver.is_staged_directory(&resolved.mounted, &above));
+        let has_parent = age_limit.is_some_and(|age_limit| self.resolver.has_cached_parent(parent, age_limit));
         let stamp = self.resolver.view.begin_new_directory(&resolved.mounted, store_path.as_str());
         let existing = store_path.parent().filter(|_| has_parent);
         let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, existing.as_ref()).await;
@@ -401,13 +400,13 @@ impl Intents {
         &self,
         resolved: &ResolvedPath,
         deepest: NamespacePath,
-        reliance: Reliance,
+        age_limit: AgeLimit,
         batch_cache: &BatchCache,
     ) -> Result<Vec<NamespacePath>, Failure> {
         let mut missing = Vec::new();
         let mut next = Some(deepest);
         while let Some(directory) = next {
-            self.resolver.assume_parent(&directory, reliance, batch_cache);
+            self.resolver.assume_parent(&directory, age_limit, batch_cache);
             next = match self.resolver.check_parent(&directory, None, batch_cache).await {
                 Err(failure) if failure.status == Status::NotFound => directory.parent(),
                 checked => checked.map(|()| None)?,

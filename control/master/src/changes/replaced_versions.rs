@@ -10,7 +10,7 @@ use super::Intents;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
 use crate::state::{Change, PendingChange, Reply};
 use crate::stores::table::Mounted;
-use crate::view::Reliance;
+use crate::view::AgeLimit;
 
 impl Intents {
     /// Returns the version token (such as an ETag) of the under-store file that a change of this path may replace or
@@ -20,13 +20,13 @@ impl Intents {
         &self,
         resolved: &ResolvedPath,
         path: &NamespacePath,
-        reliance: Reliance,
+        age_limit: AgeLimit,
     ) -> Result<Option<Vec<u8>>, Failure> {
         match &resolved.entry {
             PathEntry::StoredFile(file) => Ok(Some(file.token.as_bytes().to_vec())),
             PathEntry::MemoryFile(_) => {
                 // A caller that does not wait for the bucket leaves it to the flusher to notice another version.
-                if reliance != Reliance::Cached || !resolved.mounted.is_listed_object_store() {
+                if age_limit != AgeLimit::OfMount || !resolved.mounted.is_listed_object_store() {
                     self.check_replaced_version(&resolved.mounted, path).await?;
                 }
                 Ok(self.leader.state(|state| state.pending().replaced_token(path).map(Vec::from)))

@@ -13,7 +13,7 @@ use crate::failure;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found};
 use crate::state::{Change, JobChange};
 use crate::stores::table::Mounted;
-use crate::view::{FoundFile, Reliance};
+use crate::view::{FoundFile, AgeLimit};
 
 /// Limits for the parallelism and the timeout of a job. For a load job, the parallelism is the number of blocks in
 /// flight. For other jobs it is a number of worker threads, so its limit is lower.
@@ -81,7 +81,7 @@ impl Jobs {
                 Ok(Some(Change::from(JobChange::SetTtl(path.to_string(), *ttl))))
             }
             JobOperation::DeleteExpired(_) if self.leader.state(|state| state.metadata().is_expired(path)) => {
-                self.intents.prepare_delete(path, true, Links::Followed, Reliance::Never, None).await.map(Some)
+                self.intents.prepare_delete(path, true, Links::Followed, AgeLimit::Zero, None).await.map(Some)
             }
             JobOperation::DeleteExpired(_) => {
                 Err(Failure::new(Status::NotFound, format!("{path} has no TTL that has ended")))
@@ -109,7 +109,7 @@ impl Jobs {
             (PathEntry::Missing, _) => Err(not_found(from)),
             (_, PathEntry::Missing) => {
                 self.resolver
-                    .resolve_existing_or_written(&to.parent().unwrap_or_else(NamespacePath::root), Reliance::Never)
+                    .resolve_existing_or_written(&to.parent().unwrap_or_else(NamespacePath::root), AgeLimit::Zero)
                     .await?;
                 check_no_inner_link(&source.mounted, from).await
             }
@@ -168,7 +168,7 @@ impl Jobs {
                 "it lies behind a symbolic link; it was copied, so remove the link yourself",
             );
         }
-        self.intents.prepare_delete_of(&source, from, false, Reliance::Never).await.map(Some)
+        self.intents.prepare_delete_of(&source, from, false, AgeLimit::Zero).await.map(Some)
     }
 
     /// Whether this is the file that was written under `key`, which may have been persisted since.

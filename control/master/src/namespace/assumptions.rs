@@ -11,25 +11,24 @@ use citius_wire::{NamespacePath, Serial, Status};
 use super::Resolver;
 use super::batch_cache::BatchCache;
 use super::resolve::ResolvedPath;
-use super::staging::is_staged;
 use crate::callers::Principal;
 use crate::state::Overlay;
 use crate::stores::table::Mounted;
-use crate::view::{Found, Reliance};
+use crate::view::{Found, AgeLimit};
 
 /// A CLI command that has sent this many requests is taken to be a bulk operation, which may rely on the cache.
 const COMMAND_REQUESTS_MAX: Serial = Serial(32);
 
-/// Chooses how far to trust the metadata cache when validating a request. HTTP requests and the first requests of a CLI
+/// Chooses how old the metadata may be against which a change is validated. HTTP requests and the first requests of a CLI
 /// command bypass the cache. They tend to come from people, who often name a path that another program has just made, and
 /// would not notice the time saved.
-pub(crate) fn reliance_of(principal: &Principal, serial: Serial, waits_for_store: bool) -> Reliance {
+pub(crate) fn age_limit_of_change(principal: &Principal, serial: Serial, waits_for_store: bool) -> AgeLimit {
     match principal.peer.login.interface.as_str() {
-        _ if principal.asks_store() => Reliance::Never,
-        "http" => Reliance::Never,
-        "cli" if serial < COMMAND_REQUESTS_MAX => Reliance::Never,
-        _ if waits_for_store => Reliance::Recent,
-        _ => Reliance::Cached,
+        _ if principal.asks_store() => AgeLimit::Zero,
+        "http" => AgeLimit::Zero,
+        "cli" if serial < COMMAND_REQUESTS_MAX => AgeLimit::Zero,
+        _ if waits_for_store => AgeLimit::Recent,
+        _ => AgeLimit::OfMount,
     }
 }
 
@@ -39,12 +38,12 @@ impl Resolver {
     pub(crate) async fn assume_new(
         &self,
         path: &NamespacePath,
-        reliance: Reliance,
+        age_limit: AgeLimit,
         batch_cache: &BatchCache,
     ) -> Option<ResolvedPath> {
         self.view.note_create(path);
-        self.assume_parent(path, reliance, batch_cache);
-        let mounted = self.bucket_deciding(path, reliance).filter(|mounted| !is_staged(mounted, path))?;
+        self.assume_parent(path, age_limit, batch_cache);
+        let mounted = self.bucket_deciding(path, age_limit)?;
         let store_path = mounted.relative(path);
         // A new file drops the attributes that an earlier one has left. Only the store knows whether that is gone.
         if self.view.cache.last(mounted.id, store_path).is_none_or(|last| last.file().is_none())
@@ -60,47 +59,47 @@ impl Resolver {
             let is_free = failure.status == Status::NotFound && mounted.accepts(path);
             return is_free.then_some(ResolvedPath::cached(mounted, Found::Nothing));
         }
-        let found = self.view.assume_new(&mounted.source, path, reliance).await;
-        self.assume_parent(path, reliance, batch_cache);
+        let found = self.view.assume_new(&mounted.source, path, age_limit).await;
+        self.assume_parent(path, age_limit, batch_cache);
         Some(ResolvedPath::cached(mounted, found?))
     }
 
     /// Returns the cached file or directory at a path that the caller wants to change.
-    pub(crate) async fn assume_existing(&self, path: &NamespacePath, reliance: Reliance) -> Option<ResolvedPath> {
-        let mounted = self.bucket_deciding(path, reliance)?;
-        let found = self.view.assume_existing(&mounted.source, path, reliance).await?;
+    pub(crate) async fn assume_existing(&self, path: &NamespacePath, age_limit: AgeLimit) -> Option<ResolvedPath> {
+        let mounted = self.bucket_deciding(path, age_limit)?;
+        let found = self.view.assume_existing(&mounted.source, path, age_limit).await?;
         Some(ResolvedPath::cached(mounted, found))
     }
 
     /// Records in `batch_cache` that the parent of a path exists, if the metadata cache says so. That saves a lookup.
-    pub(crate) fn assume_parent(&self, path: &NamespacePath, reliance: Reliance, batch_cache: &BatchCache) {
-        if let Some(parent) = path.parent_str().filter(|_| self.has_cached_parent(path, reliance)) {
+    pub(crate) fn assume_parent(&self, path: &NamespacePath, age_limit: AgeLimit, batch_cache: &BatchCache) {
+        if let Some(parent) = path.parent_str().filter(|_| self.has_cached_parent(path, age_limit)) {
             batch_cache.assume_directory(parent);
         }
     }
 
-    pub(crate) fn has_cached_parent(&self, path: &NamespacePath, reliance: Reliance) -> bool {
-        let Some(mounted) = path.parent().and_then(|parent| self.bucket_deciding(&parent, reliance)) else {
+    pub(crate) fn has_cached_parent(&self, path: &NamespacePath, age_limit: AgeLimit) -> bool {
+        let Some(mounted) = path.parent().and_then(|parent| self.bucket_deciding(&parent, age_limit)) else {
             return false;
         };
         let seen_ms =
             path.relative_to(&mounted.path).and_then(|path| self.view.cache.directory_seen_ms(mounted.id, path));
-        seen_ms.is_some_and(|seen_ms| mounted.interval.since(self.leader.now_ms()).accepts(seen_ms))
+        seen_ms.is_some_and(|seen_ms| self.view.tolerance(&mounted, AgeLimit::OfMount).since.accepts(seen_ms))
     }
 
     /// Whether the parent directory of a path was listed within the sync interval to serve reads, rather than only to
     /// validate a change.
     pub(crate) fn is_in_read_directory(&self, path: &NamespacePath) -> bool {
-        self.bucket_deciding(path, Reliance::Cached).is_some_and(|mounted| {
-            self.view.is_read_beside(&mounted, path, mounted.interval.since(self.leader.now_ms()))
+        self.bucket_deciding(path, AgeLimit::OfMount).is_some_and(|mounted| {
+            self.view.is_read_beside(&mounted, path, self.view.tolerance(&mounted, AgeLimit::OfMount).since)
         })
     }
 
     /// Whether a directory is known to be empty without asking the store. That requires a complete cached listing, in
     /// which every entry is already removed in Citius and only awaits removal from the bucket.
-    pub(crate) fn is_cached_as_empty(&self, mounted: &Mounted, path: &NamespacePath, reliance: Reliance) -> bool {
+    pub(crate) fn is_cached_as_empty(&self, mounted: &Mounted, path: &NamespacePath, age_limit: AgeLimit) -> bool {
         let directory = (mounted.id, mounted.relative(path));
-        let since = reliance.for_directory().interval(mounted.interval).since(self.leader.now_ms());
+        let since = self.view.tolerance(mounted, age_limit.for_directory()).since;
         let mut after = String::new();
         while let Some(mut page) = self.view.cache.page(directory, &after, since) {
             if !self.are_removed(path, page.entries.iter().map(|(name, _)| name.as_str())) {
@@ -130,11 +129,12 @@ impl Resolver {
 
     /// Returns the mount of a path if the metadata cache may be used to validate a change there. The mount must be a
     /// bucket, and the master's replicated state must have no entry or running change for the path.
-    fn bucket_deciding(&self, path: &NamespacePath, reliance: Reliance) -> Option<Arc<Mounted>> {
-        if reliance == Reliance::Never || !self.leader.stores.has_remote() || !self.is_only_in_store(path) {
+    fn bucket_deciding(&self, path: &NamespacePath, age_limit: AgeLimit) -> Option<Arc<Mounted>> {
+        if !self.leader.stores.has_remote() || !self.is_only_in_store(path) {
             return None;
         }
         let mounted = self.leader.stores.get(self.leader.state(|state| Some(state.tree().mount_of(path)?.id))?)?;
-        mounted.is_listed_object_store().then_some(mounted)
+        let asks_store = age_limit.for_name(path.relative_to(&mounted.path)?) == AgeLimit::Zero;
+        (mounted.is_listed_object_store() && !asks_store).then_some(mounted)
     }
 }

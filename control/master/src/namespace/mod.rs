@@ -9,7 +9,6 @@
 //! | `view_host` | connects the view of the under-stores to the leader |
 //! | `earlier_reads` | refuses to replace a file whose outdated content a program has read |
 //! | `assumptions` | lets changes in a bucket rely on the cache |
-//! | `staging` | saves requests in the staging directories of Hadoop and Spark jobs |
 //! | `overlap` | refuses to copy or move data into itself, by whichever paths |
 //! | `real_links` | finds where a path leads through the symbolic links of a folder |
 //! | `real_modes` | reads the modes of a remote file system ahead of a user's checks |
@@ -49,7 +48,6 @@ mod real_modes;
 pub(crate) mod recent_mkdirs;
 pub(crate) mod renamed;
 pub(crate) mod resolve;
-mod staging;
 mod view_host;
 pub(crate) mod waits;
 

@@ -12,7 +12,7 @@ use super::real_links::LastName;
 use crate::state::{RealMode, Stores};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
-use crate::view::Found;
+use crate::view::{AgeLimit, Found};
 
 impl Resolver {
     /// Reads the modes of these paths and of their ancestors, also in the other mounts of their files.
@@ -67,8 +67,8 @@ impl Resolver {
             if !is_needed || mounted.local_mode(store_path).is_some() {
                 continue;
             }
-            let found =
-                match self.view.cache.fresh(mounted.id, store_path, mounted.interval.since(self.leader.now_ms())) {
+            let since = self.view.tolerance(&mounted, AgeLimit::OfMount).since;
+            let found = match self.view.cache.fresh(mounted.id, store_path, since) {
                     Some(found) => Ok(found),
                     None => self.stat_uncached(&mounted, &at).await,
                 };

@@ -24,7 +24,7 @@ use crate::callers::{Links, Principal};
 use crate::leader::Leader;
 use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
 use crate::stores::table::Mounted;
-use crate::view::{Found, FoundFile, Habits, Likely, Reliance, Since, SyncInterval, Tolerance};
+use crate::view::{Found, FoundFile, Habits, Likely, AgeLimit, Since, Tolerance};
 
 /// A resolved path: its mount, and what is there.
 pub(crate) struct ResolvedPath {
@@ -202,10 +202,8 @@ impl Resolver {
         }
         let asks_store = reader.is_some_and(Principal::asks_store);
         let reader = reader.filter(|_| !is_changing);
-        let tolerance = match reader {
-            Some(reader) => Tolerance::new(mounted.interval, reader.age_limit, now_ms),
-            None => Tolerance::of_mount(if is_changing { SyncInterval::Zero } else { mounted.interval }, now_ms),
-        };
+        let own_limit = if is_changing { AgeLimit::Zero } else { AgeLimit::OfMount };
+        let tolerance = Tolerance::new(mounted.interval, reader.map_or(own_limit, |reader| reader.age_limit), now_ms);
         let immutable = reader.map(|reader| &reader.peer.login.consistency.immutable);
         if let Some(found) = self.view.cached(&mounted, path, &tolerance, immutable) {
             return Ok(ResolvedPath::cached(mounted, found));
@@ -242,8 +240,8 @@ impl Resolver {
         Ok((mounted, entry))
     }
 
-    /// Resolves a path by asking the under-store instead of the metadata cache, except for directories in the staging
-    /// area of a Hadoop or Spark job. This does not wait for path locks, so the caller may hold them.
+    /// Resolves a path by asking the under-store instead of the metadata cache. This does not wait for path locks, so the
+    /// caller may hold them.
     pub(crate) async fn resolve_uncached(&self, path: &NamespacePath) -> Result<ResolvedPath, Failure> {
         self.resolve_likely(path, Likely::File).await
     }
@@ -253,19 +251,19 @@ impl Resolver {
         let (mounted, entry) = self.answer_for_change(path).await?;
         let entry = match entry {
             Some(entry) => entry,
-            None => self.stat_for_change(&mounted, path, likely).await?.into(),
+            None => self.stat_likely(&mounted, path, likely).await?.into(),
         };
         Ok(ResolvedPath::current(mounted, entry))
     }
 
     /// Resolves a path that must exist or have a new file being written to it; otherwise fails with `NotFound`. Cached
-    /// metadata is used as far as `reliance` allows.
+    /// metadata is used as far as `age_limit` allows.
     pub(crate) async fn resolve_existing_or_written(
         &self,
         path: &NamespacePath,
-        reliance: Reliance,
+        age_limit: AgeLimit,
     ) -> Result<ResolvedPath, Failure> {
-        if let Some(resolved) = self.assume_existing(path, reliance).await {
+        if let Some(resolved) = self.assume_existing(path, age_limit).await {
             return Ok(resolved);
         }
         let has_writer =
@@ -305,7 +303,7 @@ impl Resolver {
                 drop(Box::pin(self.leader.recall_for_path(path)).await);
                 found
             }
-            None => self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?,
+            None => self.stat_likely(&mounted, path, Likely::DirectoryOrNothing).await?,
         };
         Ok((ResolvedPath::current(mounted, found.into()), directory))
     }
@@ -337,7 +335,7 @@ impl Resolver {
                     PathEntry::directory(false)
                 }
                 // The directory could not be opened: a stat finds out why.
-                (None, None) => self.stat_for_change(&mounted, path, Likely::DirectoryOrNothing).await?.into(),
+                (None, None) => self.stat_likely(&mounted, path, Likely::DirectoryOrNothing).await?.into(),
             };
             match entry {
                 PathEntry::Directory { .. } => Ok(opened.map(|opened| (id, opened))),
@@ -358,23 +356,6 @@ impl Resolver {
     /// Stats a path in the under-store, and keeps the answer in the metadata cache.
     pub(crate) async fn stat_uncached(&self, mounted: &Arc<Mounted>, path: &NamespacePath) -> Result<Found, Failure> {
         self.stat_likely(mounted, path, Likely::File).await
-    }
-
-    /// Stats a path that is about to change. The under-store is always asked, except in the staging directory of a
-    /// Hadoop or Spark job, where the cache may answer.
-    async fn stat_for_change(
-        &self,
-        mounted: &Arc<Mounted>,
-        path: &NamespacePath,
-        likely: Likely,
-    ) -> Result<Found, Failure> {
-        if self.is_staged_directory(mounted, path) {
-            return Ok(Found::directory(0));
-        }
-        if matches!(likely, Likely::DirectoryOrNothing) && Box::pin(self.is_free_in_staging(mounted, path)).await {
-            return Ok(Found::Nothing);
-        }
-        self.stat_likely(mounted, path, likely).await
     }
 
     /// Like `stat_uncached`, with a guess at the kind of entry, which can save a request.

@@ -24,13 +24,13 @@ use crate::changes::intents::Actor;
 use crate::changes::on_files::sets_attributes;
 use crate::fault::FaultPoint;
 use crate::join::join_bounded;
-use crate::namespace::assumptions::reliance_of;
+use crate::namespace::assumptions::age_limit_of_change;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
 use crate::service::Service;
 use crate::state::{AccessChange, Caller, Change, Command, Fate, IntentId, PendingChange, Reply};
-use crate::view::Reliance;
+use crate::view::AgeLimit;
 use crate::writes::Writes;
 use crate::writes::writing::CreateOptions;
 
@@ -64,13 +64,13 @@ impl<'a> Item<'a> {
         self.edit.as_ref().map(|edit| edit.write_type)
     }
 
-    fn reliance(&self) -> Reliance {
+    fn age_limit(&self) -> AgeLimit {
         let waits_for_store = match &self.operation {
             Operation::Create { write_type, .. } => write_type.is_persisted_at_close(),
             Operation::SetAttributes { .. } => !self.principal.peer.login.is_async_through,
             _ => self.write_type() != Some(WriteType::AsyncThrough),
         };
-        reliance_of(self.principal, self.caller.serial, waits_for_store)
+        age_limit_of_change(self.principal, self.caller.serial, waits_for_store)
     }
 
     fn actor<'u>(&self, user: Option<&'u str>) -> Actor<'u> {
@@ -385,10 +385,10 @@ impl Service {
 
     /// Prepares an operation for the log; `None` if there is nothing to do.
     async fn prepare(&self, item: &Item<'_>, batch_cache: &BatchCache) -> Result<Option<Change>, Failure> {
-        let reliance = item.reliance();
-        let prepared = self.prepare_relying(item, reliance, batch_cache).await?;
+        let age_limit = item.age_limit();
+        let prepared = self.prepare_within(item, age_limit, batch_cache).await?;
         let Some(Change::IntentBegin { mount, .. }) = &prepared else { return Ok(prepared) };
-        if reliance != Reliance::Cached || !self.leader.state(|state| state.entries().is_bucket(*mount)) {
+        if age_limit != AgeLimit::OfMount || !self.leader.state(|state| state.entries().is_bucket(*mount)) {
             return Ok(prepared);
         }
         if matches!(item.operation, Operation::Rename { .. }) {
@@ -397,7 +397,7 @@ impl Service {
         // The change was validated against cached metadata, which may be old. That is safe only for a deferred change,
         // which is checked again when it is later applied to the bucket. This one cannot be deferred, so validate it
         // again with recent metadata.
-        Box::pin(self.prepare_relying(item, Reliance::Recent, batch_cache)).await
+        Box::pin(self.prepare_within(item, AgeLimit::Recent, batch_cache)).await
     }
 
     async fn change_mounts(&self, item: Item<'_>) -> Result<Outcome, Failure> {
@@ -410,10 +410,10 @@ impl Service {
         self.outcome(item.principal, self.mounts.change_mounts(item.caller, item.operation).await?)
     }
 
-    async fn prepare_relying(
+    async fn prepare_within(
         &self,
         item: &Item<'_>,
-        reliance: Reliance,
+        age_limit: AgeLimit,
         batch_cache: &BatchCache,
     ) -> Result<Option<Change>, Failure> {
         let lock_requests = item.description.locks.as_ref().map_err(Failure::clone)?;
@@ -424,12 +424,12 @@ impl Service {
         self.writes.end_tentative_writes(&item.operation, lock_requests).await?;
         let prepared = match &item.operation {
             create if let Some(options) = CreateOptions::of(create) => {
-                self.writes.prepare_create(principal, &lock_requests[0].path, options, reliance, batch_cache).await
+                self.writes.prepare_create(principal, &lock_requests[0].path, options, age_limit, batch_cache).await
             }
             Operation::Mkdir { path: _, parents, attributes } => {
                 let path = &lock_requests[0].path;
                 let mkdir =
-                    self.intents.prepare_mkdir(principal, path, *parents, attributes.as_deref(), reliance, batch_cache);
+                    self.intents.prepare_mkdir(principal, path, *parents, attributes.as_deref(), age_limit, batch_cache);
                 let Some(mkdir) = mkdir.await? else { return Ok(None) };
                 Ok(mkdir)
             }
@@ -439,14 +439,14 @@ impl Service {
                     Some(Edit { change: NameChange::DeleteSeen(_, seen), .. }) => Some(*seen),
                     _ => None,
                 };
-                self.intents.prepare_delete(path, *recursive, Links::of_delete(principal), reliance, seen).await
+                self.intents.prepare_delete(path, *recursive, Links::of_delete(principal), age_limit, seen).await
             }
             Operation::RecordConflict { path, name } => {
                 Ok(Change::Pending(Box::new(PendingChange::SetConflict(path.clone(), Some(name.clone())))))
             }
             Operation::Discard { path } => Ok(Change::Pending(Box::new(PendingChange::Discard(path.clone())))),
             Operation::Rename { from, to, overwrite } => {
-                self.prepare_rename(principal, [from, to], *overwrite, reliance, batch_cache).await
+                self.prepare_rename(principal, [from, to], *overwrite, age_limit, batch_cache).await
             }
             Operation::Link(from, to) => Box::pin(self.intents.prepare_link(from, to, batch_cache)).await,
             Operation::Exchange(one, other) => {
@@ -460,12 +460,12 @@ impl Service {
                     self.intents.set_implied(std::slice::from_ref(&lock_requests[0].path), false).await?;
                 }
                 let change =
-                    self.settings.prepare_set_attributes(principal, &lock_requests[0].path, attributes, reliance);
+                    self.settings.prepare_set_attributes(principal, &lock_requests[0].path, attributes, age_limit);
                 let Some(change) = change.await? else { return Ok(None) };
                 Ok(change)
             }
             Operation::SetExtendedAttribute(change) => {
-                self.settings.prepare_set_extended(&lock_requests[0].path, change, reliance).await
+                self.settings.prepare_set_extended(&lock_requests[0].path, change, age_limit).await
             }
             Operation::Access(operation) => Box::pin(self.access.prepare_access(principal, operation)).await,
             Operation::Identify(path) => {
@@ -507,13 +507,13 @@ impl Service {
         principal: &Principal,
         [from, to]: [&str; 2],
         overwrite: bool,
-        reliance: Reliance,
+        age_limit: AgeLimit,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
         let from = NamespacePath::parse(from)?;
         let to = NamespacePath::parse(to)?;
         let links = Links::of(principal);
-        let rename = self.intents.prepare_rename(&from, &to, overwrite, links, reliance, batch_cache).await?;
+        let rename = self.intents.prepare_rename(&from, &to, overwrite, links, age_limit, batch_cache).await?;
         if self.leader.state(|state| state.mounts().removed().contains(&to)) {
             self.intents.check_meant_for_root(principal, &*self.leader.find_mount(&to)?, &to, Creation::Other).await?;
         }

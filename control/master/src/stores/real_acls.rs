@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::folder_permissions::{FolderPermissions, Names};
 use super::table::Mounted;
 use crate::bounded::BoundedLru;
-use crate::view::Found;
+use crate::view::{AgeLimit, Found, Tolerance};
 
 /// Limit for the different ACLs of one mount whose names are kept. It is far more than the requests in progress need.
 const ACLS_MAX: usize = 1 << 12;
@@ -84,7 +84,7 @@ impl Mounted {
         let of_server = &self.real_acls.of_server;
         let known_ms =
             of_server.lock().get(store_path).filter(|known| known.found == *found).map(|known| known.requested_ms);
-        if known_ms.is_some_and(|known_ms| self.interval.since(now_ms).accepts(known_ms)) {
+        if known_ms.is_some_and(|known_ms| Tolerance::new(self.interval, AgeLimit::OfMount, now_ms).since.accepts(known_ms)) {
             return Ok(());
         }
         let acl = match store.server_acl(&self.store_path(path)?).await {

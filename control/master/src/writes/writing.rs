@@ -22,7 +22,7 @@ use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
 use crate::path_locks::LockRequest;
 use crate::state::{AbortReason, Caller, Change, Create, Mount, Upload, WorkerIncarnation, WrittenFile};
-use crate::view::{FoundFile, Reliance};
+use crate::view::{FoundFile, AgeLimit};
 
 /// How long a write capability (the signed permission to write a file) is valid. This can be long, because an abandoned
 /// write already ends when its writer lease expires. It only keeps leftover capabilities from being valid for ever.
@@ -65,7 +65,7 @@ impl Writes {
         principal: &Principal,
         path: &NamespacePath,
         options: CreateOptions<'_>,
-        reliance: Reliance,
+        age_limit: AgeLimit,
         batch_cache: &BatchCache,
     ) -> Result<Change, Failure> {
         let block_bytes = if options.block_bytes == 0 { BLOCK_BYTES_DEFAULT } else { options.block_bytes };
@@ -90,7 +90,7 @@ impl Writes {
             self.leader.state(|state| state.metadata().check_id(path, terms.id))?;
         }
         self.check_write_type(&principal.user, path, options.write_type)?;
-        let (resolved, replaces) = self.resolve_target(principal, path, options, reliance, batch_cache).await?;
+        let (resolved, replaces) = self.resolve_target(principal, path, options, age_limit, batch_cache).await?;
         if let Some(terms) = options.terms.filter(|_| principal.is_s3_endpoint()) {
             check_storage_settings(&resolved.mounted, &terms.properties)?;
         }
@@ -219,7 +219,7 @@ impl Writes {
         principal: &Principal,
         path: &NamespacePath,
         CreateOptions { overwrite, parents, terms, .. }: CreateOptions<'_>,
-        reliance: Reliance,
+        age_limit: AgeLimit,
         batch_cache: &BatchCache,
     ) -> Result<(ResolvedPath, Option<Vec<u8>>), Failure> {
         let user = &*principal.user;
@@ -234,9 +234,9 @@ impl Writes {
         // Table formats such as Delta Lake commit by listing their transaction log directory and exclusively creating
         // the next file in it. Such a create bypasses the metadata cache, so that the loser of a race fails at once.
         let is_commit = !overwrite && !principal.is_posix_mount() && self.resolver.is_in_read_directory(path);
-        let reliance = if is_commit { Reliance::Never } else { reliance };
-        let may_replace = overwrite && reliance == Reliance::Cached;
-        let (resolved, directory) = match self.resolver.assume_new(path, reliance, batch_cache).await {
+        let age_limit = if is_commit { AgeLimit::Zero } else { age_limit };
+        let may_replace = overwrite && age_limit == AgeLimit::OfMount;
+        let (resolved, directory) = match self.resolver.assume_new(path, age_limit, batch_cache).await {
             Some(assumed) if assumed.entry.may_be_taken(may_replace) && meets_terms(&assumed) => (assumed, None),
             _ => self.resolver.resolve_in_directory(path, batch_cache).await?,
         };
@@ -256,7 +256,7 @@ impl Writes {
                 if terms.is_some_and(|terms| terms.is_open || terms.id.is_some()) {
                     Box::pin(self.check_sole_name(user, &resolved, path)).await?;
                 }
-                self.intents.version_to_replace(&resolved, path, reliance).await?
+                self.intents.version_to_replace(&resolved, path, age_limit).await?
             }
             PathEntry::Missing => {
                 self.intents.check_meant_for_root(principal, &resolved.mounted, path, Creation::File).await?;
@@ -276,7 +276,7 @@ impl Writes {
                     self.leader.state(|state| state.check_terms(resolved.mounted.id, path, terms, None))?;
                 }
                 self.access.claim_name(user, new, batch_cache).await?;
-                let parents = parents.then_some(reliance);
+                let parents = parents.then_some(age_limit);
                 let made =
                     self.intents.ensure_parent(principal, &resolved, path, directory, parents, batch_cache).await?;
                 if !made.is_empty() {

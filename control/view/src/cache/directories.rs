@@ -16,7 +16,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId, is_at_or_below, split};
 use lru::LruCache;
 
-use crate::{Since, SyncInterval};
+use crate::{Since, SyncInterval, Tolerance};
 
 /// The most recursive listings that are tracked at a time. The next constant limits how many directories may change
 /// during such a listing before the cache stops accepting its results.
@@ -126,14 +126,15 @@ impl Directories {
     ) -> ListingStamp {
         self.outdate(directory.0, &directory.1);
         let begun_ms = &mut self.follow(&directory).begun_ms;
-        let recent = interval.since(now_ms);
+        let recent = Tolerance::of_interval(interval, now_ms).since;
         *begun_ms = begun_ms.filter(|at_ms| recent.accepts(*at_ms)).or(Some(now_ms));
         ListingStamp { directory, serial: self.serial, at_ms: now_ms, recent }
     }
 
     pub(super) fn begin_tree(&mut self, top: DirectoryKey, interval: SyncInterval, now_ms: u64) -> ListingStamp {
         self.serial += 1;
-        let stamp = ListingStamp { directory: top, serial: self.serial, at_ms: now_ms, recent: interval.since(now_ms) };
+        let recent = Tolerance::of_interval(interval, now_ms).since;
+        let stamp = ListingStamp { directory: top, serial: self.serial, at_ms: now_ms, recent };
         self.trees.truncate(TREES_MAX - 1);
         self.trees.push_front(Tree { stamp: stamp.clone(), outdated: BTreeSet::new() });
         stamp

@@ -38,7 +38,7 @@ use crate::{Found, FoundFile, Since, StoreWait, Tolerance};
 use directories::Directories;
 pub use directories::ListingStamp;
 pub use pages::ListedPage;
-pub(crate) use pages::{Trust, found_entries};
+pub(crate) use pages::{ListedFor, found_entries};
 
 /// The size of a cache that is not configured.
 pub const CACHE_BYTES_DEFAULT: usize = 128 << 20;
@@ -545,7 +545,7 @@ mod tests {
         now_ms: u64,
         count: &Arc<AtomicUsize>,
     ) -> Found {
-        let asker = Tolerance::of_mount(interval, now_ms);
+        let asker = Tolerance::of_interval(interval, now_ms);
         if let Some(found) = cache.read(MOUNT, path, &asker, Found::clone) {
             return found;
         }
@@ -566,7 +566,7 @@ mod tests {
     }
 
     fn at(now_ms: u64) -> Tolerance {
-        Tolerance::of_mount(MINUTE, now_ms)
+        Tolerance::of_interval(MINUTE, now_ms)
     }
 
     /// At the end of the interval the store is asked again, but not a millisecond before. Callers pass the time.

@@ -20,17 +20,17 @@ pub struct ListedPage {
     pub(crate) at_ms: u64,
 }
 
-/// Whether a listing may override the cache. The listings of some stores lag, or show directories that have just been
-/// deleted.
+/// The purpose of a listing, which decides whether it overrides the cache. The listings of some stores lag, or show
+/// directories that have just been deleted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trust {
+pub(crate) enum ListedFor {
     /// The listing overrides the cache, because a client receives it and must not open older versions afterwards.
-    Replaces,
+    Reader,
     /// The listing only confirms cached entries. A difference is left for the next stat to resolve.
-    Confirms,
-    /// Like `Confirms`, but the listing is used only to validate namespace changes. It is not served to readers: they
+    Refresh,
+    /// Like `Refresh`, but the listing is used only to validate namespace changes. It is not served to readers: they
     /// did not request it, and could get unexpectedly stale answers from it.
-    Assumes,
+    Change,
 }
 
 /// Converts the entries of an under-store listing into metadata cache entries.
@@ -52,7 +52,7 @@ impl MetadataCache {
     /// listing began. Returns whether the entries replaced different cached metadata.
     pub(crate) fn keep_directory(&self, tree: &ListingStamp, path: &str, entries: &[(String, Found)]) -> bool {
         let Some(stamp) = self.directories.lock().stamp_in_tree(tree, path) else { return false };
-        let keep = |after, entries| !self.keep_page(&stamp, Some(after), entries, Trust::Replaces).is_empty();
+        let keep = |after, entries| !self.keep_page(&stamp, Some(after), entries, ListedFor::Reader).is_empty();
         keep("", entries) | entries.last().is_some_and(|(last, _)| keep(last, &[]))
     }
 
@@ -95,23 +95,23 @@ impl MetadataCache {
         stamp: &ListingStamp,
         after: Option<&str>,
         entries: &'a [(String, Found)],
-        trust: Trust,
+        purpose: ListedFor,
     ) -> Vec<&'a str> {
         let mount = stamp.directory.0;
         let path_of = |name: &str| join(&stamp.directory.1, name);
         let apply = |directory: &mut Directory| {
             let mut replaced = Vec::new();
-            let is_for_readers = trust != Trust::Assumes;
+            let is_for_readers = purpose != ListedFor::Change;
             directory.read_ms = directory.read_ms.max(is_for_readers.then_some(stamp.at_ms));
             for (name, found) in entries.iter().filter(|(name, _)| !directory.has_changed_since(stamp, name)) {
                 let path = path_of(name);
                 let cached = self.last(mount, &path);
                 let differs = cached.as_ref().map(|cached| found.differs_from(cached));
-                if trust == Trust::Replaces
+                if purpose == ListedFor::Reader
                     || differs.map_or(is_for_readers && found.file().is_some(), |differs| !differs)
                 {
                     self.keep_listed(mount, &path, found.clone().listed(cached.as_ref()), stamp.at_ms);
-                    if trust == Trust::Replaces && differs.unwrap_or(directory.missing_since(name).is_some()) {
+                    if purpose == ListedFor::Reader && differs.unwrap_or(directory.missing_since(name).is_some()) {
                         replaced.push(name.as_str());
                     }
                 }
@@ -132,7 +132,7 @@ impl MetadataCache {
         }
         let kept = self.directories.lock().update(stamp, apply);
         kept.unwrap_or_else(
-            || if trust == Trust::Replaces { self.drop_contradicted(stamp, entries) } else { Vec::new() },
+            || if purpose == ListedFor::Reader { self.drop_contradicted(stamp, entries) } else { Vec::new() },
         )
     }
 
@@ -271,12 +271,6 @@ impl MetadataCache {
         self.replace_entry(&mut directories, *mount, path, Some(Found::directory(0)), now_ms);
     }
 
-    /// Whether the cached names of the parent directory include this path, because it was listed or changed.
-    pub fn may_exist(&self, mount: MountId, path: &str) -> bool {
-        let (parent, name) = split(path);
-        self.directories.lock().get(mount, parent).is_some_and(|directory| directory.gap_at(name).0 == name)
-    }
-
     /// Returns false if the last stat in the parent of `path` found no file. A program that probes for missing names
     /// usually continues to do so.
     pub(crate) fn has_found_file_beside(&self, mount: MountId, path: &str) -> bool {
@@ -310,12 +304,12 @@ mod tests {
     }
 
     fn keep_all(cache: &MetadataCache, stamp: &ListingStamp, entries: &[(String, Found)]) {
-        cache.keep_page(stamp, Some(""), entries, Trust::Replaces);
-        cache.keep_page(stamp, entries.last().map(|(name, _)| &**name), &[], Trust::Replaces);
+        cache.keep_page(stamp, Some(""), entries, ListedFor::Reader);
+        cache.keep_page(stamp, entries.last().map(|(name, _)| &**name), &[], ListedFor::Reader);
     }
 
     fn list(cache: &MetadataCache, now_ms: u64) -> Option<Entries> {
-        cache.page((MOUNT, "d"), "", MINUTE.since(now_ms)).map(|page| page.entries)
+        cache.page((MOUNT, "d"), "", crate::Tolerance::of_interval(MINUTE, now_ms).since).map(|page| page.entries)
     }
 
     #[test]
@@ -372,7 +366,7 @@ mod tests {
     #[tokio::test]
     async fn a_listing_that_omits_a_readable_name_proves_nothing() {
         let cache = MetadataCache::new(1 << 20);
-        let asker = crate::Tolerance::of_mount(MINUTE, 0);
+        let asker = crate::Tolerance::of_interval(MINUTE, 0);
         assert!(cache.fetch(MOUNT, "d/z", &asker, || async { Ok(entry("z", 1).1) }).await.is_ok());
         keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 1), &[entry("b", 1)]);
         assert_eq!(cache.missing_since(MOUNT, "d/a"), None);
@@ -384,7 +378,7 @@ mod tests {
         keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 0), &[entry("a", 1)]);
         let stamp = cache.begin_listing(MOUNT, "d", MINUTE, 1);
         let entries = [entry("a", 1), entry("b", 1)];
-        let keep = |count| cache.keep_page(&stamp, Some(""), &entries[..count], Trust::Replaces);
+        let keep = |count| cache.keep_page(&stamp, Some(""), &entries[..count], ListedFor::Reader);
         assert_eq!([1, 2].map(keep), [vec![], vec!["b"]]);
     }
 
@@ -421,7 +415,7 @@ mod tests {
                     _ => {
                         let (stamp, after, mut page) = listings.remove(at % listings.len());
                         let rest = page.split_off(page.len().min(2));
-                        cache.keep_page(&stamp, Some(&after), &page, Trust::Replaces);
+                        cache.keep_page(&stamp, Some(&after), &page, ListedFor::Reader);
                         listings.extend(page.pop().map(|(last, _)| (stamp, last, rest)));
                     }
                 }

@@ -384,7 +384,7 @@ mod tests {
 
     /// A request in a mount whose periods take a millisecond.
     fn at(now_ms: u64) -> Tolerance {
-        Tolerance::of_mount(SyncInterval::Millis(2), now_ms)
+        Tolerance::of_interval(SyncInterval::Millis(2), now_ms)
     }
 
     /// A request with an automatic sync interval, in a scan that began at `since_ms` unless `scan_ms` is 0.
@@ -392,7 +392,7 @@ mod tests {
         let freshness = Freshness { age_ms: (now_ms - since_ms) as u32, trusts_missing: true, scan_ms, start_id: 0 };
         Tolerance::new(
             SyncInterval::Automatic,
-            AgeLimit::default().within(Some(freshness), &mut ScanStarts::default(), now_ms),
+            AgeLimit::Zero.within(Some(freshness), &mut ScanStarts::default(), now_ms),
             now_ms,
         )
     }

@@ -11,7 +11,7 @@ use citius_wire::{LIST_PAGE_ENTRIES_MAX, NamespacePath};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Planner;
-use crate::cache::Trust;
+use crate::cache::ListedFor;
 use crate::{Source, StoreListing, SyncInterval, Tolerance, View};
 
 /// How often the background listing of a directory checks whether waits have earned it another page.
@@ -49,7 +49,7 @@ impl View {
         let (view, source, path) = (self.shared(), Arc::clone(source), path.clone());
         self.runtime.spawn(async move {
             let Ok(_turn) = view.planner.pages.try_acquire() else { return };
-            drop(view.list_around(&source, &path, Trust::Assumes).await);
+            drop(view.list_around(&source, &path, ListedFor::Change).await);
         });
     }
 
@@ -58,8 +58,8 @@ impl View {
         let source = self.host.source_of(directory)?;
         let interval_ms = source.is_worth_listing().then_some(source.interval.as_ms())?;
         let age_max = if must_ask { SyncInterval::Zero } else { SyncInterval::Millis(interval_ms / 2) };
-        let tolerance = Tolerance::of_mount(age_max, self.host.now_ms());
-        let listing = StoreListing::new(&source, directory, "", tolerance, Trust::Confirms);
+        let tolerance = Tolerance::of_interval(age_max, self.host.now_ms());
+        let listing = StoreListing::new(&source, directory, "", tolerance, ListedFor::Refresh);
         let period_ms = interval_ms / 5 * 4;
         Some(Round { listing: Some(listing), entries: 0, period_ms, next_ms: u64::MAX, share: None })
     }

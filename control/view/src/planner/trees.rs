@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 
 use super::demand::WalkStep;
-use crate::cache::{Trust, found_entries};
+use crate::cache::{ListedFor, found_entries};
 use crate::{ListedPage, ListingStamp, Since, Source, StoreWait, Tolerance, View};
 
 /// A request that waits for the pages that another one fetches goes on by itself if none has arrived for this long.
@@ -64,7 +64,7 @@ impl View {
             && !self.cache.has_found_file_beside(source.id, store_path)
             && self.cache.listed_around_ms(source.id, store_path).is_none()
             && self.may_list(source, path)
-            && self.list_around(source, path, Trust::Replaces).await.is_ok()
+            && self.list_around(source, path, ListedFor::Reader).await.is_ok()
         {
             self.note_wait(source, &directory, asker);
         }
