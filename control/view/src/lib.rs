@@ -7,7 +7,7 @@
 //! | module | content |
 //! |---|---|
 //! | `interval`, `tolerance` | the sync interval of a mount, and the one type that decides how old an answer may be |
-//! | `source` | the store of a mount, and its health |
+//! | `source`, `health` | the store of a mount, and the one judge of whether it works |
 //! | `found` | the metadata of a path |
 //! | `cache/` | the bounded cache of paths and listings |
 //! | `lookup` | answers a stat or an open |
@@ -21,6 +21,7 @@
 mod cache;
 mod changes;
 mod found;
+mod health;
 mod interval;
 mod listing;
 mod lookup;
@@ -38,6 +39,7 @@ use tokio::runtime::Handle;
 
 pub use cache::{BYTES_PER_NAME, CACHE_BYTES_DEFAULT, CacheFigures, ListedPage, ListingStamp, MetadataCache};
 pub use found::{Found, FoundFile};
+pub use health::{Fault, HEALTH_WINDOW, Health, WorkerTraffic};
 pub use interval::SyncInterval;
 pub use listing::StoreListing;
 pub use lookup::{Habits, Likely};

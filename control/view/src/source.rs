@@ -5,6 +5,7 @@
 //! | not open | it has not passed its check yet | `Unavailable`, which clients retry |
 //! | refused | its check keeps finding a fault that a person must mend | the same, but reads stop waiting |
 //! | disputed | the workers see another folder at its path | as if it were not open |
+//! | failing | it is open, but has a [`Fault`] | with the errors of their requests |
 //! | away | it is open, but silent; see [`Outage`] | from expired metadata, if the mount allows that |
 
 use std::sync::atomic::AtomicBool;
@@ -15,12 +16,9 @@ use std::time::Duration;
 use citius_understore::{ATTRIBUTES_TREE, Error as StoreError, Outage, StorePath, UnderStore};
 use citius_wire::{Cause, Failure, Freshness, MountId, NamePatterns, NamespacePath, SCRATCH_URI, Status};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
-use crate::SyncInterval;
-
-/// After this many refusals in a row, reads stop waiting for a mount. One refusal is not enough, because a folder or a
-/// machine's credentials may become available a moment after the master has started.
-const REFUSALS_MAX: u32 = 2;
+use crate::{Fault, Health, SyncInterval};
 
 /// The store of a mount, with the settings that say how far to trust cached answers.
 pub struct Source {
@@ -36,31 +34,28 @@ pub struct Source {
     pub immutable: NamePatterns,
     /// For how long after their expiry cached files and listings are served while the store is away, if that is set.
     pub stale_if_error: Option<Duration>,
+    /// The results of its checks and of recent requests.
+    pub health: Mutex<Health>,
     /// Whether the store is away.
     pub outage: Arc<Outage>,
     /// Whether a request has needed the store since this was last cleared.
     pub was_used: AtomicBool,
     store: OnceLock<Arc<dyn UnderStore>>,
-    open_error: Mutex<Option<OpenError>>,
     is_disputed: AtomicBool,
 }
 
-/// The result of the last attempt to open a store, which failed.
-struct OpenError {
-    message: String,
-    /// How many attempts in a row found a fault that a person must mend, such as a deleted bucket or revoked keys.
-    refusals: u32,
-}
-
 impl Source {
-    /// A source whose store is not open yet.
+    /// A source whose store is not open yet. `previous` is that of the same mount with its earlier options.
     pub fn new(
         (id, path, uri_shown): (MountId, NamespacePath, String),
         interval: SyncInterval,
         immutable: NamePatterns,
         stale_if_error: Option<Duration>,
+        previous: Option<&Self>,
     ) -> Self {
-        let (was_used, store, open_error, is_disputed) = Default::default();
+        let (was_used, store) = Default::default();
+        let is_disputed = previous.is_some_and(Self::is_disputed).into();
+        let health = previous.map(|previous| previous.health.lock().restarted()).unwrap_or_default().into();
         let outage = Outage::new();
         Self {
             id,
@@ -72,7 +67,7 @@ impl Source {
             outage,
             was_used,
             store,
-            open_error,
+            health,
             is_disputed,
         }
     }
@@ -107,22 +102,22 @@ impl Source {
     pub fn set_open(&self, store: Arc<dyn UnderStore>) {
         // Two attempts may run at once. Either store will do.
         drop(self.store.set(store));
-        *self.open_error.lock() = None;
+        self.health.lock().note_open();
     }
 
     /// Records that the store has failed its check.
     pub fn set_open_error(&self, failure: Failure) {
-        let mut last = self.open_error.lock();
-        if last.as_ref().is_none_or(|last| last.message != failure.message) {
+        let mut health = self.health.lock();
+        if health.check_error() != Some(&failure.message) {
             tracing::warn!(mount = %self.path, reason = %failure, "a mount is degraded; retrying");
         }
-        let refusals = match failure.status {
-            Status::InvalidArgument | Status::PermissionDenied => {
-                last.as_ref().map_or(0, |last| last.refusals).saturating_add(1)
-            }
-            _ => 0,
-        };
-        *last = Some(OpenError { message: failure.message, refusals });
+        health.end_check(Err(failure), Instant::now());
+    }
+
+    /// How the store fails or is slow, if it is open.
+    pub fn fault(&self) -> Option<Fault> {
+        self.checked()?;
+        self.health.lock().fault(Instant::now())
     }
 
     /// Why the store is not open: the error of the store.
@@ -132,7 +127,10 @@ impl Source {
                           its host, or restart the workers if theirs is the old one";
             return Some(reason.to_owned());
         }
-        self.open_error.lock().as_ref().map(|error| error.message.clone())
+        if self.checked().is_some() {
+ return None;
+}
+self.health.lock().check_error().map(str::to_owned)
     }
 
     /// Tells users why the store is not open, also while the first attempt to open it is under way.
@@ -142,7 +140,7 @@ impl Source {
 
     /// Whether the store keeps refusing to open, so that waiting for it is unlikely to help.
     pub fn is_refused(&self) -> bool {
-        self.open_error.lock().as_ref().is_some_and(|error| error.refusals >= REFUSALS_MAX)
+        self.checked().is_none() && self.health.lock().is_refusing()
     }
 
     /// Whether the workers see another directory behind this mount of a folder than this master does.

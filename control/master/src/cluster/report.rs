@@ -17,6 +17,7 @@ use crate::leader::{Leader, RELEASE, wall_ms};
 use crate::mounts::access::some_of;
 use crate::state::{Presence, State};
 use crate::stores::table::{HOME_ROOT, Mounted};
+use crate::view::Fault;
 
 /// The most files that a status request checks for data loss. The number is limited because the state is locked during
 /// the check. A sample of this size very likely has blocks on every worker, so it reveals the loss of any worker.
@@ -34,7 +35,9 @@ impl Cluster {
         {
             *reason = viewer.cause(reason);
         }
-        infos.iter_mut().for_each(|info| info.failure = self.mounts.health.failure(info.mount, viewer));
+        for info in &mut infos {
+info.failure = self.leader.stores.get(info.mount).and_then(|mounted| mounted.store_failure(viewer));
+}
         infos
     }
 
@@ -178,14 +181,14 @@ impl Cluster {
         // If the master can reach the store, the problem lies with some workers, so the warning names their faults.
         let reached = self.leader.stores.get(*mount).filter(|mounted| {
             mounted.open().is_some_and(|store| store.traffic().silence_reason().is_empty())
-                && !self.mounts.health.fails_check(*mount)
+                && !matches!(mounted.fault(), Some(Fault::CheckFails(_)))
                 && !self.mounts.is_in_home(mounted)
         });
         if let Some(faults) = reached.and_then(|mounted| self.mounts.describe_faults(&mounted, viewer)) {
             return Some(faults);
         }
         if traffic.breaker == BreakerState::Closed {
-            return self.mounts.health.warning(*mount, path, viewer);
+            return self.leader.stores.get(*mount)?.store_warning(viewer);
         }
         Some(format!(
             "the under-store of {path} ({uri}) does not answer; only occasional probes are sent to it. Last error: {}; check \

@@ -3,7 +3,7 @@
 //! - `changes` adds, reconfigures and removes mounts.
 //! - `access` tracks which workers can use each under-store, and whether they see the same local folders as this
 //!   master.
-//! - `health` judges from recent requests whether an under-store fails or is slow.
+//! - `health` watches for under-stores that fail or are slow.
 //! - `checkup` diagnoses an under-store.
 //! - `events` receives change notifications from object stores, and `event_formats` parses them.
 
@@ -23,7 +23,6 @@ use crate::changes::Settings;
 use crate::leader::Leader;
 use crate::namespace::Resolver;
 use access::StoreAccess;
-use health::StoreHealth;
 
 /// Changes mounts, and watches their under-stores.
 pub(crate) struct Mounts {
@@ -31,7 +30,6 @@ pub(crate) struct Mounts {
     resolver: Arc<Resolver>,
     settings: Arc<Settings>,
     pub(crate) store_access: StoreAccess,
-    pub(crate) health: StoreHealth,
     /// Keeps jobs from being submitted while a mount is added or removed. A mount change takes the write lock, and a
     /// job submission the read lock.
     pub(crate) changing: RwLock<()>,
@@ -44,7 +42,6 @@ impl Mounts {
             resolver: Arc::clone(resolver),
             settings: Arc::clone(settings),
             store_access: leader.state(|state| StoreAccess::new(state.workers().ring())),
-            health: StoreHealth::default(),
             changing: RwLock::default(),
         })
     }

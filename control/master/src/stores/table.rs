@@ -302,8 +302,8 @@ impl Mounted {
         let interval =
             SyncInterval::from_ms(if is_standby { mount.standby_interval_ms() } else { mount.sync_interval_ms })?;
         let name = (mount.id, mount.path.clone(), redact(uri));
-        let source = Source::new(name, interval, own.immutable.unwrap_or_default(), own.stale_if_error);
-        source.set_disputed(previous.is_some_and(|previous| previous.is_disputed()));
+        let earlier = previous.map(|previous| &*previous.source);
+        let source = Source::new(name, interval, own.immutable.unwrap_or_default(), own.stale_if_error, earlier);
         Ok(Self {
             source: Arc::new(source),
             read_only: mount.read_only,
