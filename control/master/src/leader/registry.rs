@@ -125,6 +125,13 @@ impl WorkerRegistry {
         entry.seen_at = now;
     }
 
+    /// Records that a known incarnation of a worker is at work, which counts as a heartbeat for its liveness.
+    pub(crate) fn note_contact(&self, worker: WorkerId, incarnation: Incarnation, now: Instant) {
+        if let Some(entry) = self.workers.lock().get_mut(&worker).filter(|entry| entry.incarnation == incarnation) {
+            entry.seen_at = now;
+        }
+    }
+
     /// Records a heartbeat of a worker in the ring, and returns its next tasks. `dirty_work` is the work for the dirty
     /// files that the heartbeat names.
     pub(crate) fn heartbeat(

@@ -22,7 +22,7 @@ use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
 use crate::path_locks::LockRequest;
 use crate::state::{AbortReason, Caller, Change, Create, Mount, Upload, WorkerIncarnation, WrittenFile};
-use crate::view::{FoundFile, AgeLimit};
+use crate::view::{AgeLimit, FoundFile};
 
 /// How long a write capability (the signed permission to write a file) is valid. This can be long, because an abandoned
 /// write already ends when its writer lease expires. It only keeps leftover capabilities from being valid for ever.
@@ -313,6 +313,8 @@ impl Writes {
                 if let Some(given) = &attributes {
                     self.access.check_attributes_of_write(&given.user, file, &given.attributes)?;
                 }
+                // In a burst of writes, a heartbeat waits behind them: at the shards, in the runtime and on the connection.
+                self.leader.registry.note_contact(worker, incarnation, std::time::Instant::now());
                 let publisher = WorkerIncarnation { worker, incarnation };
                 let attributes = attributes.map(|given| Box::new(given.attributes));
                 Change::PublishIntent {

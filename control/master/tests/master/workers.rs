@@ -81,6 +81,24 @@ fn leaving_and_silent_workers_are_removed_from_the_ring() {
     assert_eq!(live, [(1, true), (2, false), (3, false)]);
 }
 
+/// A burst of small writes on a starved host delayed the worker's heartbeats until the master removed it.
+#[test]
+fn a_worker_that_publishes_files_stays_in_the_ring_without_heartbeats() {
+    let rig = Rig::with(|config| {
+        config.heartbeat_ms = 100;
+        config.heartbeats_missed_max = 50;
+    });
+    let mut client = rig.client();
+    register(&mut client, 1, 1);
+    for number in 0..16 {
+        let path = format!("/{number}");
+        let created = client.create(&path, WriteType::CacheThrough).unwrap();
+        publish(&rig, &mut client, &path, &created, b"x").unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(500));
+    }
+    assert_eq!(ring(&mut client, 0).members, [member(1, 1)]);
+}
+
 #[test]
 fn keeps_an_old_ring_while_a_file_uses_it() {
     let rig = Rig::new();
