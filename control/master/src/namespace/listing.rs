@@ -207,7 +207,7 @@ impl Reader {
             && !self.leader.state(|state| is_unsettled(state, path));
         let tolerance = if may_be_cached { tolerance } else { tolerance.without_cache() };
         if may_be_cached && list.begins_walk {
-            self.resolver.view.expect_walk(path, &list.after, &tolerance);
+            self.resolver.view.expect_walk(&mounted.source, path, &list.after, tolerance);
         }
         match self.resolver.view.list(&mounted.source, path, &list.after, tolerance).await {
             Ok((listing, page)) => Ok(StoreCursor {

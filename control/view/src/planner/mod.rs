@@ -42,12 +42,6 @@ impl Planner {
 }
 
 impl View {
-    /// Notes that a client is about to list all directories below `top`, from the name `first` on. Costs no request until
-    /// one of them misses the cache.
-    pub fn expect_walk(&self, top: &NamespacePath, first: &str, asker: &Tolerance) {
-        self.planner.walks.lock().on_announced((top.as_str().trim_end_matches('/'), first), asker);
-    }
-
     /// Notes that a file was opened, which pays for the listings around it.
     pub fn note_open(&self, source: &Source, path: &NamespacePath, asker: &Tolerance) {
         if let Some(directory) = path.parent_str().filter(|_| source.is_remote() && asker.since != Since::NEVER) {

@@ -1,7 +1,8 @@
 //! Lists many directories of an object store with one request, once programs have waited for several in one tree.
 //!
-//! Nothing runs in the background: a listing or stat that misses the cache fetches the next page. A walk costs one request per
-//! 1,000 objects. A few requests are wasted if the directories are large or the program skips most of them.
+//! A listing or stat that misses the cache fetches the next page. Only the first page of an announced walk is fetched in the
+//! background. A walk costs one request per 1,000 objects. A few requests are wasted if the directories are large or the
+//! program skips most of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,27 @@ pub(super) enum TreeListing {
 }
 
 impl View {
+    /// Notes that a client is about to list `top` and all directories below it, from the name `first` on. If it has to wait
+    /// for `top`, which may have subdirectories, the first page of those is requested at the same time.
+    pub fn expect_walk(&self, source: &Arc<Source>, top: &NamespacePath, first: &str, asker: Tolerance) {
+        let directory = (source.id, source.relative(top));
+        let is_flat = |page: ListedPage| page.entries.iter().all(|(_, found)| found.file().is_some());
+        let is_early = first.is_empty()
+            && !self.cache.is_listed_for_readers(directory, asker.since)
+            && !self.cache.page(directory, "", Since::EVER).is_some_and(is_flat);
+        let top = top.as_str().trim_end_matches('/').to_owned();
+        self.planner.walks.lock().on_announced((&top, first), &asker);
+        if is_early && source.is_worth_listing() {
+            let (view, source) = (self.shared(), Arc::clone(source));
+            self.runtime.spawn(async move {
+                let below = format!("{top}/");
+                let step = view.planner.walks.lock().step(&below, &asker).filter(|step| step.top == top)?;
+                let has_page = || view.planner.walks.lock().pages(&top).filter(|pages| *pages > 0);
+                view.list_until(&source, step, has_page).await
+            });
+        }
+    }
+
     /// Returns the first page of a directory from `cached_page`. A miss counts as a wait, and may make it list a tree.
     pub(crate) async fn first_cached_page(
         &self,
