@@ -46,7 +46,8 @@ impl View {
     ) -> Result<(StoreListing, ListedPage), Failure> {
         let begin = |since| {
             let view = self.shared();
-            let mut listing = StoreListing::new(source, path, after, Tolerance { since, ..tolerance }, ListedFor::Reader);
+            let mut listing =
+                StoreListing::new(source, path, after, Tolerance { since, ..tolerance }, ListedFor::Reader);
             async move { listing.next(&view).await.map(|page| (listing, page)) }
         };
         let was_listed = |since| self.cache.is_listed_for_readers((source.id, source.relative(path)), since);

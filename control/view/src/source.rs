@@ -57,19 +57,7 @@ impl Source {
         let is_disputed = previous.is_some_and(Self::is_disputed).into();
         let health = previous.map(|previous| previous.health.lock().restarted()).unwrap_or_default().into();
         let outage = Outage::new();
-        Self {
-            id,
-            path,
-            uri_shown,
-            interval,
-            immutable,
-            stale_if_error,
-            outage,
-            was_used,
-            store,
-            health,
-            is_disputed,
-        }
+        Self { id, path, uri_shown, interval, immutable, stale_if_error, outage, was_used, store, health, is_disputed }
     }
 
     /// The store, if it has passed its check. Unlike [`Self::open`], this also answers while it is disputed.
@@ -128,9 +116,9 @@ impl Source {
             return Some(reason.to_owned());
         }
         if self.checked().is_some() {
- return None;
-}
-self.health.lock().check_error().map(str::to_owned)
+            return None;
+        }
+        self.health.lock().check_error().map(str::to_owned)
     }
 
     /// Tells users why the store is not open, also while the first attempt to open it is under way.

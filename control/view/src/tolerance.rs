@@ -140,7 +140,9 @@ impl Tolerance {
     #[inline]
     pub fn new(interval: SyncInterval, limit: AgeLimit, now_ms: u64) -> Self {
         let interval = match limit {
-            AgeLimit::Named { freshness, is_binding, start_ms } if is_binding || interval == SyncInterval::Automatic => {
+            AgeLimit::Named { freshness, is_binding, start_ms }
+                if is_binding || interval == SyncInterval::Automatic =>
+            {
                 return Self::of_named_limit(interval, (freshness, is_binding, start_ms), now_ms);
             }
             AgeLimit::Named { .. } | AgeLimit::OfMount => interval,
@@ -243,9 +245,7 @@ mod tests {
         let mut starts = ScanStarts::default();
         let mut since = |start_id, age_ms, now_ms| {
             let freshness = Freshness { age_ms, trusts_missing: true, scan_ms: 1_000, start_id };
-            Tolerance::new(Automatic, AgeLimit::Zero.within(Some(freshness), &mut starts, now_ms), now_ms + 5)
-                .since
-                .0
+            Tolerance::new(Automatic, AgeLimit::Zero.within(Some(freshness), &mut starts, now_ms), now_ms + 5).since.0
         };
         assert_eq!([since(1, 0, 102), since(1, 50, 190), since(2, 50, 190), since(1, 99, 200)], [102, 102, 140, 101]);
         assert_eq!(since(1, 30_000, 60_000), 30_005, "no scan has answers that are older than that");

@@ -21,7 +21,7 @@ use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{AccessChange, Stores};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
-use crate::view::Found;
+use crate::view::{AgeLimit, Found};
 
 /// A name that was just found missing, and is about to be created.
 #[derive(Clone, Copy)]
@@ -214,7 +214,7 @@ impl Access {
             self.resolver.read_real_modes(user, &[directory.as_str()]).await?;
             let list = List { path: directory.to_string(), ..List::default() };
             tree.directory = directory;
-            match self.reader.list((list, Default::default()), Parts::Shown, Links::Followed, &mut tree).await {
+            match self.reader.list((list, AgeLimit::Zero), Parts::Shown, Links::Followed, &mut tree).await {
                 Err(failure) if failure.status == Status::NotFound => {}
                 last => tree.page(last?).await?,
             }

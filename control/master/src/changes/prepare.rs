@@ -20,7 +20,7 @@ use crate::namespace::batch_cache::{BatchCache, Directory};
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found};
 use crate::state::{Action, Change, Overlay, PendingChange, PriorVersions, State};
 use crate::stored_attributes::{SeenFile, Use};
-use crate::view::{FoundFile, Likely, AgeLimit};
+use crate::view::{AgeLimit, FoundFile, Likely};
 
 impl Intents {
     /// Validates a mkdir and returns the change to log.
@@ -167,7 +167,8 @@ impl Intents {
             Box::pin(self.resolver.stored.load_tree(path)).await?;
         }
         let action = Action::Delete { path: path.as_str().to_owned(), recursive };
-        let versions = PriorVersions { source: self.version_to_replace(resolved, path, age_limit).await?, target: None };
+        let versions =
+            PriorVersions { source: self.version_to_replace(resolved, path, age_limit).await?, target: None };
         Ok(begin_intent(resolved.mounted.id, action, versions))
     }
 

@@ -36,8 +36,8 @@ impl Cluster {
             *reason = viewer.cause(reason);
         }
         for info in &mut infos {
-info.failure = self.leader.stores.get(info.mount).and_then(|mounted| mounted.store_failure(viewer));
-}
+            info.failure = self.leader.stores.get(info.mount).and_then(|mounted| mounted.store_failure(viewer));
+        }
         infos
     }
 

@@ -13,7 +13,7 @@ use crate::failure;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found};
 use crate::state::{Change, JobChange};
 use crate::stores::table::Mounted;
-use crate::view::{FoundFile, AgeLimit};
+use crate::view::{AgeLimit, FoundFile};
 
 /// Limits for the parallelism and the timeout of a job. For a load job, the parallelism is the number of blocks in
 /// flight. For other jobs it is a number of worker threads, so its limit is lower.

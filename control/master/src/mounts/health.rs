@@ -15,51 +15,49 @@ use crate::view::{Fault, HEALTH_WINDOW, WorkerTraffic};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-    /// Completes "the under-store of PATH ...".
-    fn cause(fault: &Fault, viewer: Viewer<'_>) -> String {
-        let seconds = HEALTH_WINDOW.as_secs();
-        match fault {
-            Fault::CheckFails(error) => format!("fails its requests: {}", viewer.cause(error)),
-            Fault::RequestsFail { senders, kind, failed, requests } => {
-                let verb = match kind {
-                    Failure::Refused => "refused",
-                    Failure::Throttled => "throttled",
-                    Failure::Server => "answered with a server error",
-                    Failure::Broken => "hung up on",
-                    Failure::Unreachable | Failure::TimedOut => "not answered",
-                };
-                format!("has {verb} {failed} of {requests} requests of {senders} in the last {seconds} s")
-            }
-            Fault::Slow { mean_ms } => {
-                format!(
-                    "is slow: its answers took {mean_ms} ms on average in the last {seconds} s, and uncached reads wait for them"
-                )
-            }
+/// Completes "the under-store of PATH ...".
+fn cause(fault: &Fault, viewer: Viewer<'_>) -> String {
+    let seconds = HEALTH_WINDOW.as_secs();
+    match fault {
+        Fault::CheckFails(error) => format!("fails its requests: {}", viewer.cause(error)),
+        Fault::RequestsFail { senders, kind, failed, requests } => {
+            let verb = match kind {
+                Failure::Refused => "refused",
+                Failure::Throttled => "throttled",
+                Failure::Server => "answered with a server error",
+                Failure::Broken => "hung up on",
+                Failure::Unreachable | Failure::TimedOut => "not answered",
+            };
+            format!("has {verb} {failed} of {requests} requests of {senders} in the last {seconds} s")
+        }
+        Fault::Slow { mean_ms } => {
+            format!(
+                "is slow: its answers took {mean_ms} ms on average in the last {seconds} s, and uncached reads wait for them"
+            )
         }
     }
+}
 
-    fn advice(fault: &Fault, path: &str) -> String {
-        let check = format!("`citius mount check {}`", shell_operand(&path));
-        match fault {
-            Fault::CheckFails(_) => {
-                format!(
-                    "run {check}, and if its keys have expired or were revoked, give it new ones with `citius mount set`"
-                )
-            }
-            Fault::RequestsFail { kind: Failure::Refused, .. } => {
-                format!(
-                    "check that their keys are valid and may read and write its files, and run {check} with `--write`"
-                )
-            }
-            Fault::RequestsFail { kind: Failure::Throttled, .. } => {
-                "check the store's load and status, or lower the mount's option `max_concurrency`".to_owned()
-            }
-            Fault::RequestsFail { .. } => format!("check the store's status and the network to it, and run {check}"),
-            Fault::Slow { .. } => {
-                "check the store's load and the network to it, or `citius load` files before they are needed".to_owned()
-            }
+fn advice(fault: &Fault, path: &str) -> String {
+    let check = format!("`citius mount check {}`", shell_operand(&path));
+    match fault {
+        Fault::CheckFails(_) => {
+            format!(
+                "run {check}, and if its keys have expired or were revoked, give it new ones with `citius mount set`"
+            )
+        }
+        Fault::RequestsFail { kind: Failure::Refused, .. } => {
+            format!("check that their keys are valid and may read and write its files, and run {check} with `--write`")
+        }
+        Fault::RequestsFail { kind: Failure::Throttled, .. } => {
+            "check the store's load and status, or lower the mount's option `max_concurrency`".to_owned()
+        }
+        Fault::RequestsFail { .. } => format!("check the store's status and the network to it, and run {check}"),
+        Fault::Slow { .. } => {
+            "check the store's load and the network to it, or `citius load` files before they are needed".to_owned()
         }
     }
+}
 
 impl Mounted {
     /// How its store fails, if it does. A slow one does not.
@@ -100,7 +98,11 @@ impl Mounts {
             let own = mounted.traffic().map(Traffic::totals).unwrap_or_default();
             let of_workers = reports.iter().filter_map(|(&worker, traffic)| {
                 let totals = traffic.iter().find(|traffic| traffic.mount == mounted.id)?;
-                Some(WorkerTraffic { worker, totals, is_telling: known.contains(&worker) && !replaced.contains(&worker) })
+                Some(WorkerTraffic {
+                    worker,
+                    totals,
+                    is_telling: known.contains(&worker) && !replaced.contains(&worker),
+                })
             });
             let mut health = mounted.health.lock();
             health.look(&own, of_workers, now);

@@ -14,7 +14,7 @@ use super::resolve::ResolvedPath;
 use crate::callers::Principal;
 use crate::state::Overlay;
 use crate::stores::table::Mounted;
-use crate::view::{Found, AgeLimit};
+use crate::view::{AgeLimit, Found};
 
 /// A CLI command that has sent this many requests is taken to be a bulk operation, which may rely on the cache.
 const COMMAND_REQUESTS_MAX: Serial = Serial(32);
@@ -69,6 +69,12 @@ impl Resolver {
         let mounted = self.bucket_deciding(path, age_limit)?;
         let found = self.view.assume_existing(&mounted.source, path, age_limit).await?;
         Some(ResolvedPath::cached(mounted, found))
+    }
+
+    /// Whether a path is a directory or is free, where even a change that asks the store takes that from the cache.
+    pub(super) async fn assume_in_staging(&self, path: &NamespacePath) -> Option<Found> {
+        let mounted = self.bucket_deciding(path, AgeLimit::Zero)?;
+        self.view.assume_new(&mounted.source, path, AgeLimit::Zero).await.filter(|found| found.file().is_none())
     }
 
     /// Records in `batch_cache` that the parent of a path exists, if the metadata cache says so. That saves a lookup.

@@ -17,6 +17,7 @@ use crate::callers::{Links, Parts};
 use crate::folders::{folder_of_store, real_path};
 use crate::state::{Change, Fate, LineageChange};
 use crate::stores::table::Mounted;
+use crate::view::AgeLimit;
 
 /// Where a mount's files are stored. If two servers have buckets of one name, a checkpoint merely comes early.
 fn location(mounted: &Mounted) -> Option<String> {
@@ -117,7 +118,7 @@ impl Reader {
         {
             let list = List { path: directory.to_string(), ..List::default() };
             search.directory = directory;
-            match self.list((list, Default::default()), Parts::Shown, Links::Seen, &mut search).await {
+            match self.list((list, AgeLimit::Zero), Parts::Shown, Links::Seen, &mut search).await {
                 // The command could not read it either.
                 Err(failure) if matches!(failure.status, Status::NotFound | Status::PermissionDenied) => {}
                 last => search.page(last?).await?,

@@ -69,9 +69,9 @@ impl Resolver {
             }
             let since = self.view.tolerance(&mounted, AgeLimit::OfMount).since;
             let found = match self.view.cache.fresh(mounted.id, store_path, since) {
-                    Some(found) => Ok(found),
-                    None => self.stat_uncached(&mounted, &at).await,
-                };
+                Some(found) => Ok(found),
+                None => self.stat_uncached(&mounted, &at).await,
+            };
             match found {
                 Ok(found) => {
                     mounted.read_server_acl(&at, &found, self.leader.now_ms()).await?;

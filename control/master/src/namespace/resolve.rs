@@ -24,7 +24,7 @@ use crate::callers::{Links, Principal};
 use crate::leader::Leader;
 use crate::state::{Overlay, Presence, Resolution, State, WrittenFile};
 use crate::stores::table::Mounted;
-use crate::view::{Found, FoundFile, Habits, Likely, AgeLimit, Since, Tolerance};
+use crate::view::{AgeLimit, Found, FoundFile, Habits, Likely, Since, Tolerance};
 
 /// A resolved path: its mount, and what is there.
 pub(crate) struct ResolvedPath {
@@ -334,6 +334,7 @@ impl Resolver {
                 (None, None) if self.leader.state(|state| state.metadata().is_awaited_directory(path)) => {
                     PathEntry::directory(false)
                 }
+                (None, None) if let Some(found) = Box::pin(self.assume_in_staging(path)).await => found.into(),
                 // The directory could not be opened: a stat finds out why.
                 (None, None) => self.stat_likely(&mounted, path, Likely::DirectoryOrNothing).await?.into(),
             };

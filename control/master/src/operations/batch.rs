@@ -428,8 +428,14 @@ impl Service {
             }
             Operation::Mkdir { path: _, parents, attributes } => {
                 let path = &lock_requests[0].path;
-                let mkdir =
-                    self.intents.prepare_mkdir(principal, path, *parents, attributes.as_deref(), age_limit, batch_cache);
+                let mkdir = self.intents.prepare_mkdir(
+                    principal,
+                    path,
+                    *parents,
+                    attributes.as_deref(),
+                    age_limit,
+                    batch_cache,
+                );
                 let Some(mkdir) = mkdir.await? else { return Ok(None) };
                 Ok(mkdir)
             }

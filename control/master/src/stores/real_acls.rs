@@ -84,7 +84,9 @@ impl Mounted {
         let of_server = &self.real_acls.of_server;
         let known_ms =
             of_server.lock().get(store_path).filter(|known| known.found == *found).map(|known| known.requested_ms);
-        if known_ms.is_some_and(|known_ms| Tolerance::new(self.interval, AgeLimit::OfMount, now_ms).since.accepts(known_ms)) {
+        if known_ms
+            .is_some_and(|known_ms| Tolerance::new(self.interval, AgeLimit::OfMount, now_ms).since.accepts(known_ms))
+        {
             return Ok(());
         }
         let acl = match store.server_acl(&self.store_path(path)?).await {

@@ -131,9 +131,9 @@ impl MetadataCache {
             self.changed_in(mount, &stamp.directory.1);
         }
         let kept = self.directories.lock().update(stamp, apply);
-        kept.unwrap_or_else(
-            || if purpose == ListedFor::Reader { self.drop_contradicted(stamp, entries) } else { Vec::new() },
-        )
+        kept.unwrap_or_else(|| {
+            if purpose == ListedFor::Reader { self.drop_contradicted(stamp, entries) } else { Vec::new() }
+        })
     }
 
     /// Drops the cached entries that a page contradicts, and returns their names. This is for a page that is too old to
