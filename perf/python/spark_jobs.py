@@ -34,7 +34,8 @@ def start(
     jar, job, classes = folder / "citius.jar", folder / "job.jar", folder / "classes"
     subprocess.run([PROJECT / "ffi/java/build", "--built", program.parent, jar], check=True)
     subprocess.run(
-        ["javac", "-proc:none", "-cp", spark / "*", "-d", classes, PROJECT / f"perf/spark/{main}.java"], check=True
+        ["javac", "--release=17", "-proc:none", "-cp", spark / "*", "-d", classes, PROJECT / f"perf/spark/{main}.java"],
+        check=True,
     )
     subprocess.run(["jar", "--create", "--file", job, f"--main-class={main}", "-C", classes, "."], check=True)
     settings = {
@@ -53,5 +54,9 @@ def start(
         "SPARK_DIST_CLASSPATH": ":".join([str(jar), *(f"{other}/*" for other in others)]),
         "JDK_JAVA_OPTIONS": f"-Xms4g -Xmx4g {os.environ.get('JDK_JAVA_OPTIONS', '')}",
     }
+    if release[0] == SPARK_3[0]:
+        # Spark 3 fails on Java 25.
+        java17 = subprocess.check_output([PROJECT / "ci/servers/install", "java17"], text=True).split()[2]
+        environment["PATH"] = f"{java17}/bin:{environment['PATH']}"
     command = [PROJECT / "ffi/java/tests/bin/spark-submit", "--master=local[*]", *flags, job, *arguments]
     return subprocess.Popen(command, cwd=folder, env=environment, text=True, stdout=subprocess.PIPE, **streams)
