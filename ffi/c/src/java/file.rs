@@ -34,6 +34,11 @@ pub fn length(env: EnvUnowned<'_>, class: JClass<'_>, file: i64) -> i64 {
 }
 
 #[jni_mangle("org.citius.Native")]
+pub fn mount_id(env: EnvUnowned<'_>, class: JClass<'_>, file: i64) -> i32 {
+    call(env, &class, |_| Ok(handles::file(file)?.as_async().mount().0.cast_signed()))
+}
+
+#[jni_mangle("org.citius.Native")]
 pub fn etag_in_store<'a>(env: EnvUnowned<'a>, class: JClass<'_>, file: i64) -> JString<'a> {
     call(env, &class, |env| match handles::file(file)?.as_async().etag_in_store() {
         Some(etag) => Ok(JString::from_str(env, etag)?),

@@ -3,9 +3,9 @@
 //! ```text
 //! entry     kind u8 (1 file, 2 directory) | length i64 | modified i64, ms since 1970 | block size i32 | name
 //!           | accessed i64, 0 if unset | mode i32, -1 if unset | name of owner | name of group, both empty if unset
-//!           | version, 16 bytes, zeros if there is none | has an ACL u8
+//!           | version, 16 bytes, zeros if there is none | has an ACL u8 | id of its mount u32
 //! location  offset i64 | length i64 | name HOST | name HOST:PORT
-//! mount     name of the mount point | read-only u8 | URI of the under-store, without secrets, as a name
+//! mount     id u32 | name of the mount point | read-only u8 | URI of the under-store, without secrets, as a name
 //! permissions  mode i32 | name of owner | name of group | ACL and default ACL, as text in the form of names
 //! name      bytes u16 | UTF-8
 //! ```
@@ -44,9 +44,11 @@ pub(super) fn put_entry(out: &mut Vec<u8>, info: &FileInfo) {
     put_name(out, &attributes.group.unwrap_or_default());
     out.extend(info.version.0);
     out.push(info.has_acl.into());
+    out.extend(info.mount.0.to_be_bytes());
 }
 
 pub(super) fn put_mount(out: &mut Vec<u8>, mount: &MountInfo) {
+    out.extend(mount.mount.0.to_be_bytes());
     put_name(out, &mount.path);
     out.push(mount.read_only.into());
     put_name(out, &mount.uri);

@@ -172,6 +172,11 @@ impl AsyncFile {
         &self.0.first.path
     }
 
+    /// The mount in which the file was opened.
+    pub fn mount(&self) -> citius_wire::MountId {
+        self.0.first.info.mount
+    }
+
     /// Reads into `buffer`, starting at `offset` bytes in the file. Returns the number of bytes read, which is less
     /// than the length of `buffer` only at the end of the file, and 0 past it.
     ///

@@ -30,7 +30,7 @@ public final class Metadata {
     List<Mount> allMounts() {
         List<Mount> mounts = new ArrayList<>();
         while (hasNext()) {
-            mounts.add(new Mount(nextName(), bytes.get() != 0, nextName(), nextName()));
+            mounts.add(new Mount(bytes.getInt(), nextName(), bytes.get() != 0, nextName(), nextName()));
         }
         return mounts;
     }
@@ -62,6 +62,8 @@ public final class Metadata {
         public final long versionHigh;
         public final long versionLow;
         public final boolean hasAcl;
+        /** The {@link Mount#id} of its mount. */
+        public final int mountId;
 
         private Entry(Metadata from) {
             isDirectory = from.bytes.get() == 2;
@@ -76,6 +78,7 @@ public final class Metadata {
             versionHigh = from.bytes.getLong();
             versionLow = from.bytes.getLong();
             hasAcl = from.bytes.get() != 0;
+            mountId = from.bytes.getInt();
         }
     }
 
@@ -98,6 +101,8 @@ public final class Metadata {
 
     /** An under-store in the namespace. */
     public static final class Mount {
+        /** No other mount of the cluster ever has it. */
+        public final int id;
         public final String path;
         public final boolean isReadOnly;
         /** The URI of the store, without secrets. */
@@ -105,7 +110,8 @@ public final class Metadata {
         /** The address of the store, if the mount's options give one. */
         public final String server;
 
-        public Mount(String path, boolean isReadOnly, String uri, String server) {
+        public Mount(int id, String path, boolean isReadOnly, String uri, String server) {
+            this.id = id;
             this.path = path;
             this.isReadOnly = isReadOnly;
             this.uri = uri;

@@ -178,6 +178,8 @@ final class Native {
     /** Returns the length of an open file in bytes. */
     static native long length(long file) throws Failure;
 
+    static native int mountId(long file) throws Failure;
+
     /** Returns the ETag that the open version has in its bucket, or null. */
     static native String etagInStore(long file) throws Failure;
 

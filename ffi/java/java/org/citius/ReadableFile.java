@@ -43,6 +43,11 @@ public final class ReadableFile implements FileContent {
         return path;
     }
 
+    /** The {@link Metadata.Mount#id} of the mount in which the file was opened. */
+    public int mountId() throws IOException {
+        return call(() -> Native.mountId(handle));
+    }
+
     /** The ETag of this version in its bucket, without quotes, if it had one at the open. The file then stays at this version. */
     public Optional<String> etagInStore() throws IOException {
         return Optional.ofNullable(call(() -> Native.etagInStore(handle)));

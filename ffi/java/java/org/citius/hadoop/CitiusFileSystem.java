@@ -250,9 +250,9 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     @Override
     public FSDataInputStream open(Path path, int bufferSize) throws IOException {
-        return router.read(path, route -> {
+        return router.lookUp(path, route -> {
             tables.checkOpen(route.name);
-            ReadableFile file = client.open(route.name);
+            ReadableFile file = namespace.open(route);
             statistics.incrementReadOps(1);
             return new FSDataInputStream(new CitiusInputStream(router.contentOf(file, path), route.name, statistics));
         }, (fs, at) -> fs.open(at, bufferSize));
@@ -539,15 +539,15 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
 
     @Override
     public FileStatus getFileStatus(Path path) throws IOException {
-        return router.read(path, route -> {
+        return router.lookUp(path, route -> {
             statistics.incrementReadOps(1);
-            return status(client.stat(route.name), makeQualified(path));
+            return status(namespace.stat(route), makeQualified(path));
         }, (fs, at) -> fs.getFileStatus(at));
     }
 
     @Override
     public FileStatus[] listStatus(Path path) throws IOException {
-        return router.read(path, route -> list(makeQualified(path), route), (fs, at) -> fs.listStatus(at));
+        return router.lookUp(path, route -> list(makeQualified(path), route), (fs, at) -> fs.listStatus(at));
     }
 
     /** Lists before it looks at the path, since each of the two may be a request to the store. */
@@ -611,7 +611,7 @@ public class CitiusFileSystem extends FileSystem implements IOStatisticsSource {
         if (start >= status.getLen()) {
             return new BlockLocation[0];
         }
-        return router.read(status.getPath(), route -> namespace.locations(route.name, status.getLen(), start, length).stream()
+        return router.lookUp(status.getPath(), route -> namespace.locations(route, status.getLen(), start, length).stream()
                 .map(block -> new BlockLocation(new String[] {block.address}, new String[] {block.host}, block.offset, block.length))
                 .toArray(BlockLocation[]::new), (fs, at) -> fs.getFileBlockLocations(status, start, length));
     }

@@ -63,7 +63,7 @@ final class FlinkFileSystem extends FileSystem {
 
     @Override
     public FSDataInputStream open(Path path) throws IOException {
-        return namespace.read(nameOf(path), route -> new FlinkInputStream(client.open(route.name)),
+        return namespace.lookUp(nameOf(path), route -> new FlinkInputStream(namespace.open(route)),
                 () -> original.get().open(path));
     }
 
@@ -167,14 +167,14 @@ final class FlinkFileSystem extends FileSystem {
 
     @Override
     public FileStatus getFileStatus(Path path) throws IOException {
-        return namespace.read(nameOf(path),
-                route -> new Status(client.stat(route.name), pathOf(route.path)),
+        return namespace.lookUp(nameOf(path),
+                route -> new Status(namespace.stat(route), pathOf(route.path)),
                 () -> original.get().getFileStatus(path));
     }
 
     @Override
     public FileStatus[] listStatus(Path path) throws IOException {
-        return namespace.read(nameOf(path), route -> {
+        return namespace.lookUp(nameOf(path), route -> {
             FileStatus status = getFileStatus(path);
             if (!status.isDir()) {
                 return new FileStatus[] {status};
@@ -198,8 +198,8 @@ final class FlinkFileSystem extends FileSystem {
             return new BlockLocation[0];
         }
         // The original file system accepts only its own statuses, and the mount may have gone since this one was made.
-        return namespace.read(nameOf(status.getPath()),
-                route -> namespace.locations(route.name, status.getLen(), start, length).stream().map(Block::new)
+        return namespace.lookUp(nameOf(status.getPath()),
+                route -> namespace.locations(route, status.getLen(), start, length).stream().map(Block::new)
                         .toArray(BlockLocation[]::new),
                 () -> original.get().getFileBlockLocations(
                         status instanceof Status ? original.get().getFileStatus(status.getPath()) : status, start, length));

@@ -17,15 +17,17 @@ import org.slf4j.LoggerFactory;
  * The paths of one file system, for Hadoop and Flink alike: all of Citius, or a store under its own URIs. It sends each call
  * on a store to the {@link Route} of its path, or to the original file system if the path is not mounted.
  *
- * <p>The mounts are never cached: after a mount is removed, its paths in Citius belong to the mount above, where a write would
- * succeed and be lost. So a call on a store costs one more request to the master, and two if it changes something or fails.
+ * <p>After a mount is removed, its paths in Citius belong to the mount above, where a write would succeed and be lost. So a call
+ * on a store asks the master for the mounts, and again if it changes something or fails. Only a {@link #lookUp} need not.
  */
 final class Namespace {
     /** The write type for stores, whose other users must see a file once it is closed. */
     static final String STORE_WRITE_TYPE = "cache-through";
 
+    /** For how long a lookup may use the last list of mounts. */
+    private static final long MOUNTS_AGE_NANOS_MAX = 1_000_000_000;
     private static final Logger LOG = LoggerFactory.getLogger(Namespace.class);
-    private static final List<Metadata.Mount> ALL_OF_CITIUS = List.of(new Metadata.Mount("/", false, Cluster.SCHEME + "://", ""));
+    private static final List<Metadata.Mount> ALL_OF_CITIUS = List.of(new Metadata.Mount(0, "/", false, Cluster.SCHEME + "://", ""));
 
     private final Client client;
     private final String store;
@@ -33,6 +35,7 @@ final class Namespace {
     private final Cluster forLocations;
     /** Null unless the job may read from the store while Citius is away. */
     final Fallback fallback;
+    private volatile ListedMounts lastMounts = new ListedMounts(List.of(), System.nanoTime());
 
     /** The paths of Citius. */
     Namespace(Client client) {
@@ -58,12 +61,77 @@ final class Namespace {
         T call() throws IOException;
     }
 
+    private static final class ListedMounts {
+        final List<Metadata.Mount> mounts;
+        final long requestedNanos;
+
+        ListedMounts(List<Metadata.Mount> mounts, long requestedNanos) {
+            this.mounts = mounts;
+            this.requestedNanos = requestedNanos;
+        }
+    }
+
+    /** An answer has not shown that an assumed route still holds. */
+    private static final class UnconfirmedRoute extends IOException {
+        private static final long serialVersionUID = 1;
+    }
+
     boolean isStore() {
         return forLocations != null;
     }
 
     Route route(String path) throws IOException {
-        return new Route(store, isStore() ? client.mounts() : ALL_OF_CITIUS, path);
+        if (!isStore()) {
+            return new Route(store, ALL_OF_CITIUS, path);
+        }
+        long now = System.nanoTime();
+        ListedMounts listed = new ListedMounts(client.mounts(), now);
+        lastMounts = listed;
+        return new Route(store, listed.mounts, path);
+    }
+
+    /**
+     * As {@link #read}, for a call that uses only {@link #stat}, {@link #open}, {@link #list} and {@link #locations}. Their answers
+     * name their mount, so the call first tries the route of the last list of mounts.
+     */
+    <T> T lookUp(String path, Mounted<T> mounted, Unmounted<T> unmounted) throws IOException {
+        return unlessAway(() -> {
+            ListedMounts last = lastMounts;
+            Route assumed = System.nanoTime() - last.requestedNanos < MOUNTS_AGE_NANOS_MAX ? Route.assumed(store, last.mounts, path) : null;
+            if (assumed != null && assumed.mount != null && assumed.edges().isEmpty()) {
+                try {
+                    return mounted.call(assumed);
+                } catch (FileNotFoundException error) {
+                    if (route(path).hasMountOf(assumed)) {
+                        throw error;
+                    }
+                } catch (UnconfirmedRoute error) {
+                    LOG.debug("Asking for the mount of {}", path);
+                }
+            }
+            return send(path, mounted, unmounted);
+        }, unmounted::call);
+    }
+
+    Metadata.Entry stat(Route route) throws IOException {
+        Metadata.Entry entry = client.stat(route.name);
+        if (route.isAssumed && entry.mountId != route.mount.id) {
+            throw new UnconfirmedRoute();
+        }
+        return entry;
+    }
+
+    ReadableFile open(Route route) throws IOException {
+        return open(client, route);
+    }
+
+    private static ReadableFile open(Client client, Route route) throws IOException {
+        ReadableFile file = client.open(route.name);
+        if (route.isAssumed && file.mountId() != route.mount.id) {
+            file.close();
+            throw new UnconfirmedRoute();
+        }
+        return file;
     }
 
     /** Makes a call that changes nothing. While Citius is away, the original file system may get it. */
@@ -112,6 +180,10 @@ final class Namespace {
             for (List<Metadata.Entry> page; !(page = listing.nextPage()).isEmpty();) {
                 entries.addAll(page);
             }
+        }
+        if (directory.isAssumed && (entries.isEmpty() ? !route(directory.path).hasMountOf(directory)
+                : entries.stream().anyMatch(entry -> entry.mountId != directory.mount.id))) {
+            throw new UnconfirmedRoute();
         }
         for (String edge : edgesIn(directory)) {
             entries.removeIf(entry -> Route.childOf(directory.path, entry.name).equals(edge));
@@ -172,17 +244,17 @@ final class Namespace {
      * The locations of a range of a file. Schedulers want them for each file of a listing, and they are only hints. So the store
      * is not asked again as long as the master knows a file of the listed length.
      */
-    List<Metadata.Location> locations(String name, long listedLength, long start, long length) throws IOException {
+    List<Metadata.Location> locations(Route route, long listedLength, long start, long length) throws IOException {
         if (isStore()) {
-            try (ReadableFile file = forLocations.sharedClient().open(name)) {
+            try (ReadableFile file = open(forLocations.sharedClient(), route)) {
                 if (file.size() == listedLength) {
                     return file.locations(start, length);
                 }
             } catch (IOException error) {
-                LOG.debug("Asking the store for {}", name, error);
+                LOG.debug("Asking the store for {}", route.name, error);
             }
         }
-        try (ReadableFile file = client.open(name)) {
+        try (ReadableFile file = open(route)) {
             return file.locations(start, length);
         }
     }

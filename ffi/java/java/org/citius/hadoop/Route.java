@@ -41,6 +41,8 @@ final class Route {
     final Metadata.Mount mount;
     /** The path within Citius. */
     final String name;
+    /** Whether the list of mounts may be outdated, so that each answer must show that it is from this mount. */
+    final boolean isAssumed;
 
     private final String store;
     private final List<Metadata.Mount> mounts;
@@ -48,6 +50,15 @@ final class Route {
 
     /** The store is as of {@link #storeOf}. Throws if its name does not tell which server is meant. */
     Route(String store, List<Metadata.Mount> mounts, String path) throws IOException {
+        this(store, mounts, path, false);
+    }
+
+    static Route assumed(String store, List<Metadata.Mount> mounts, String path) throws IOException {
+        return new Route(store, mounts, path, true);
+    }
+
+    private Route(String store, List<Metadata.Mount> mounts, String path, boolean isAssumed) throws IOException {
+        this.isAssumed = isAssumed;
         this.store = store;
         this.mounts = mounts;
         this.path = path;

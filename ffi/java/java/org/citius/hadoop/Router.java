@@ -67,6 +67,10 @@ final class Router {
         return namespace.read(pathOf(path), mounted, () -> unmounted.call(original(), owner.makeQualified(path)));
     }
 
+    <T> T lookUp(Path path, Namespace.Mounted<T> mounted, OriginalCall<T> unmounted) throws IOException {
+        return namespace.lookUp(pathOf(path), mounted, () -> unmounted.call(original(), owner.makeQualified(path)));
+    }
+
     <T> T change(Path path, Namespace.Mounted<T> mounted, OriginalCall<T> unmounted) throws IOException {
         return namespace.change(pathOf(path), mounted, () -> unmounted.call(original(), owner.makeQualified(path)));
     }

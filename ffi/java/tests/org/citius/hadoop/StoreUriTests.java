@@ -12,14 +12,14 @@ import org.junit.jupiter.api.Test;
 /** The URIs of every kind of store find their mounts. The suite uris has the stores that tests can run. */
 final class StoreUriTests {
     private static final List<Metadata.Mount> MOUNTS = List.of(
-            new Metadata.Mount("/", false, "s3://root/", ""),
-            new Metadata.Mount("/folder", false, "/data/bucket", ""),
-            new Metadata.Mount("/a-copy", true, "s3://bucket/team", ""),
-            new Metadata.Mount("/team", false, "s3a://***@bucket/team/", ""),
-            new Metadata.Mount("/google", false, "gcs://bucket", ""),
-            new Metadata.Mount("/alibaba", false, "oss://bucket/x", ""),
-            new Metadata.Mount("/azure", false, "wasbs://box@one.blob.core.windows.net", ""),
-            new Metadata.Mount("/hdfs", false, "hdfs://Node/data", ""));
+            new Metadata.Mount(0, "/", false, "s3://root/", ""),
+            new Metadata.Mount(0, "/folder", false, "/data/bucket", ""),
+            new Metadata.Mount(0, "/a-copy", true, "s3://bucket/team", ""),
+            new Metadata.Mount(0, "/team", false, "s3a://***@bucket/team/", ""),
+            new Metadata.Mount(0, "/google", false, "gcs://bucket", ""),
+            new Metadata.Mount(0, "/alibaba", false, "oss://bucket/x", ""),
+            new Metadata.Mount(0, "/azure", false, "wasbs://box@one.blob.core.windows.net", ""),
+            new Metadata.Mount(0, "/hdfs", false, "hdfs://Node/data", ""));
 
     private static void assertName(String expected, String path) throws IOException {
         URI uri = URI.create(path);
@@ -45,10 +45,10 @@ final class StoreUriTests {
 
     @Test
     void bucketsOfOneNameOnTwoServersAreRefusedUntilOneIsMountedUnderThatName() throws IOException {
-        Metadata.Mount amazon = new Metadata.Mount("/amazon", false, "s3://b", "");
-        Metadata.Mount other = new Metadata.Mount("/other", false, "s3://b/p", "http://other");
+        Metadata.Mount amazon = new Metadata.Mount(0, "/amazon", false, "s3://b", "");
+        Metadata.Mount other = new Metadata.Mount(0, "/other", false, "s3://b/p", "http://other");
         assertThrows(IOException.class, () -> new Route("s3://b", List.of(amazon, other), "/p/k"));
-        Metadata.Mount named = new Metadata.Mount("/b", true, "s3://b", "");
+        Metadata.Mount named = new Metadata.Mount(0, "/b", true, "s3://b", "");
         assertEquals("/amazon/p/k", new Route("s3://b", List.of(amazon, other, named), "/p/k").name);
     }
 }
