@@ -378,7 +378,7 @@ impl Reader {
     }
 
     fn note_open(&self, resolved: &ResolvedPath, path: &NamespacePath, asker: ReadTerms) {
-        self.resolver.view.note_open(&resolved.mounted, path, &asker.tolerance(resolved.mounted.interval));
+        self.resolver.view.note_open(&resolved.mounted.source, path, &asker.tolerance(resolved.mounted.interval));
     }
 
     pub(crate) fn open_if_cached(&self, path: &str, asker: ReadTerms) -> Result<Outcome, Failure> {

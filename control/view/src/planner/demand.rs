@@ -181,13 +181,19 @@ impl<T: Clone + Default> Walk<T> {
         true
     }
 
+    fn is_paid_off(&self) -> bool {
+        self.pages > 0 && self.saved >= PAGE_COST * i64::from(self.pages)
+    }
+
+    /// A long walk in order goes on where it is.
+    fn is_worth_repeating(&self) -> bool {
+        self.extent == Extent::Whole && self.is_paid_off() && (!self.is_announced || self.pages <= SHORT_PAGES_MAX)
+    }
+
     fn end_period(&mut self) {
-        let Self { extent, pages, saved, paid_pages, has_paid, is_announced, names, .. } = core::mem::take(self);
-        self.has_paid = if pages == 0 { has_paid } else { saved >= PAGE_COST * i64::from(pages) };
-        // A long walk in order goes on where it is.
-        let is_repeated =
-            extent == Extent::Whole && pages > 0 && self.has_paid && (!is_announced || pages <= SHORT_PAGES_MAX);
-        self.paid_pages = if is_repeated { Some(pages) } else { paid_pages };
+        let has_paid = if self.pages == 0 { self.has_paid } else { self.is_paid_off() };
+        let paid_pages = if self.is_worth_repeating() { Some(self.pages) } else { self.paid_pages };
+        let Self { names, .. } = core::mem::replace(self, Self { has_paid, paid_pages, ..Self::default() });
         self.names = NameDemand { waits: if names.task.is_some() { names.waits } else { 0 }, ..names };
     }
 
@@ -222,6 +228,26 @@ impl<T: Clone + Default> Walks<T> {
             };
             Some(WalkStep { top, first, listing: walk.listing.clone(), pages_max })
         })
+    }
+
+    /// Returns a new listing of a tree around a directory, if a scan has used the last one so much that it has paid off,
+    /// and will soon be unable to use it.
+    pub(super) fn step_ahead<'a>(&mut self, directory: &'a str, asker: &Tolerance) -> Option<WalkStep<'a, T>> {
+        let is_due = |walk: &Walk<T>| {
+            let is_aging = walk.began_ms.is_some_and(|began_ms| asker.now_ms >= began_ms + asker.lifetime_ms / 3 * 2);
+            is_aging
+                && !walk.is_announced
+                && walk.is_worth_repeating()
+                && walk.pages <= pages_max(asker)
+                && !walk.is_too_old_for(asker)
+        };
+        let top = ancestors(directory).find(|top| asker.is_scan && self.0.peek(*top).is_some_and(is_due))?;
+        let walk = self.0.get_mut(top)?;
+        walk.end_period();
+        let pages = walk.paid_pages.take()?;
+        walk.begin(Extent::Whole, pages, asker);
+        let first = format!("{top}/{FIRST_NAME}");
+        Some(WalkStep { top, first, listing: walk.listing.clone(), pages_max: pages as usize })
     }
 
     /// Counts a wait for a directory in the mount at `root`. The largest tree that has earned it gets pages. `pages_of`
@@ -417,6 +443,17 @@ mod tests {
             assert!(walks.step("/top/1", &since(now_ms - 1_000, now_ms, 30_000)).is_some());
             assert_eq!(walks.pages("/top"), Some(0));
         }
+    }
+
+    #[test]
+    fn a_tree_that_pays_off_is_listed_again_before_its_scan_would_wait() {
+        let mut walks = after_an_epoch();
+        assert!(walks.step_ahead("/top/1", &since(0, 19_000, 30_000)).is_none());
+        assert!(walks.step_ahead("/top/1", &since(20_000, 21_000, 0)).is_none(), "only a scan will use it");
+        assert_eq!(walks.step_ahead("/top/1", &since(0, 21_000, 30_000)).map(|step| step.pages_max), Some(100));
+        assert!(walks.take_page("/top", 21_000));
+        walks.on_page("/top");
+        assert!(walks.step_ahead("/top/1", &since(20_000, 45_000, 30_000)).is_none(), "that one has saved nothing");
     }
 
     #[test]

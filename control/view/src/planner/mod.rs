@@ -43,9 +43,10 @@ impl Planner {
 
 impl View {
     /// Notes that a file was opened, which pays for the listings around it.
-    pub fn note_open(&self, source: &Source, path: &NamespacePath, asker: &Tolerance) {
+    pub fn note_open(&self, source: &Arc<Source>, path: &NamespacePath, asker: &Tolerance) {
         if let Some(directory) = path.parent_str().filter(|_| source.is_remote() && asker.since != Since::NEVER) {
             self.planner.walks.lock().on_open(directory, asker.now_ms);
+            self.refresh_tree(source, directory, asker);
         }
     }
 

@@ -1,8 +1,8 @@
 //! Lists many directories of an object store with one request, once programs have waited for several in one tree.
 //!
-//! A listing or stat that misses the cache fetches the next page. Only the first page of an announced walk is fetched in the
-//! background. A walk costs one request per 1,000 objects. A few requests are wasted if the directories are large or the
-//! program skips most of them.
+//! A listing or stat that misses the cache fetches the next page. The first page of an announced walk is fetched in the
+//! background, and so is a tree that a scan keeps using. A walk costs one request per 1,000 objects. A few requests are
+//! wasted if the directories are large or the program skips most of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,17 +38,31 @@ impl View {
         let is_early = first.is_empty()
             && !self.cache.is_listed_for_readers(directory, asker.since)
             && !self.cache.page(directory, "", Since::EVER).is_some_and(is_flat);
-        let top = top.as_str().trim_end_matches('/').to_owned();
-        self.planner.walks.lock().on_announced((&top, first), &asker);
-        if is_early && source.is_worth_listing() {
-            let (view, source) = (self.shared(), Arc::clone(source));
-            self.runtime.spawn(async move {
-                let below = format!("{top}/");
-                let step = view.planner.walks.lock().step(&below, &asker).filter(|step| step.top == top)?;
-                let has_page = || view.planner.walks.lock().pages(&top).filter(|pages| *pages > 0);
-                view.list_until(&source, step, has_page).await
-            });
+        let top = top.as_str().trim_end_matches('/');
+        let mut walks = self.planner.walks.lock();
+        walks.on_announced((top, first), &asker);
+        if is_early
+            && source.is_worth_listing()
+            && walks.pages(top) == Some(0)
+            && let Some(step) = walks.step(&format!("{top}/"), &asker).filter(|step| step.top == top)
+        {
+            self.list_tree_in_background(source, WalkStep { pages_max: 1, ..step });
         }
+    }
+
+    /// Lists the tree around a directory again, if the scan that has just used it would soon have to wait for that.
+    pub(super) fn refresh_tree(&self, source: &Arc<Source>, directory: &str, asker: &Tolerance) {
+        let step = self.planner.walks.lock().step_ahead(directory, asker);
+        step.into_iter().for_each(|step| self.list_tree_in_background(source, step));
+    }
+
+    fn list_tree_in_background(&self, source: &Arc<Source>, step: WalkStep<'_, SharedListing>) {
+        let WalkStep { top, first, listing, pages_max } = step;
+        let (view, source, top) = (self.shared(), Arc::clone(source), top.to_owned());
+        self.runtime.spawn(async move {
+            let has_all = || view.planner.walks.lock().pages(&top).filter(|pages| *pages as usize >= pages_max);
+            view.list_until(&source, WalkStep { top: &top, first, listing, pages_max }, has_all).await
+        });
     }
 
     /// Returns the first page of a directory from `cached_page`. A miss counts as a wait, and may make it list a tree.
@@ -67,7 +81,10 @@ impl View {
             });
             page = self.list_until(source, step?, cached_page).await;
         }
-        page.inspect(|_| self.planner.walks.lock().on_hit(directory.as_str()))
+        page.inspect(|_| {
+            self.planner.walks.lock().on_hit(directory.as_str());
+            self.refresh_tree(source, directory.as_str(), asker);
+        })
     }
 
     /// Before a stat, lists the tree around the path if that has credit. Otherwise lists its directory if the last name
