@@ -8,7 +8,7 @@ use std::sync::Arc;
 use citius_understore::{Error as StoreError, Kind, LocalDirectory, LocalStat};
 use citius_wire::{Failure, NamePatterns, NamespacePath};
 
-use crate::{Found, Since, Source, StoreWait, SyncInterval, Tolerance, View, failure_of_store};
+use crate::{Found, MetadataCache, Since, Source, StoreWait, SyncInterval, Tolerance, View, failure_of_store};
 
 /// The habits of the program behind a lookup, which decide whether a listing pays off.
 #[derive(Clone, Copy, Default)]
@@ -103,10 +103,11 @@ impl View {
         Ok(found)
     }
 
-    /// Guesses the kind of a path from the last stat in its directory.
+    /// Guesses the kind of a path from the last listing of its directory, however old, or else from the last stat there.
     pub fn likely(&self, source: &Source, path: &NamespacePath) -> Likely {
         let (id, store_path) = (source.id, source.relative(path));
-        let is_file = self.cache.last(id, store_path).is_none() && self.cache.has_found_file_beside(id, store_path);
+        let is_file =
+            self.cache.last_known(id, store_path).is_none() && self.cache.has_found_file_beside(id, store_path);
         if is_file { Likely::File } else { Likely::DirectoryOrNothing }
     }
 
@@ -121,7 +122,8 @@ impl View {
         let wait = StoreWait::begin();
         let found = stat_store(Arc::clone(source), path.clone(), previous.clone(), likely).await?;
         drop(wait);
-        self.cache.keep(asked, source.id, store_path, found.clone());
+        let keep = if source.is_remote() { MetadataCache::keep_stat } else { MetadataCache::keep };
+        keep(&self.cache, asked, source.id, store_path, found.clone());
         // Otherwise a client's change could fail because of another program's file, while its cached listing still says
         // that the file does not exist.
         if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {

@@ -250,6 +250,13 @@ impl MetadataCache {
         }
     }
 
+    /// Like [`Self::keep`], for a stat in a remote store. Its result is the guess for the next name in the directory.
+    pub(crate) fn keep_stat(&self, stamp: FetchStamp, mount: MountId, path: &str, found: Found) {
+        // `follow` also creates the parent directory's record if there is none, so that `keep` can add the name to it.
+        self.directories.lock().follow(&(mount, split(path).0.to_owned())).has_missed_file = found.file().is_none();
+        self.keep(stamp, mount, path, found);
+    }
+
     /// Fetches the metadata of a path and keeps it. Joins a fetch in progress that has started late enough.
     pub(crate) async fn fetch<F: Future<Output = FetchResult> + Send + 'static>(
         &self,
@@ -268,10 +275,7 @@ impl MetadataCache {
             shard.remove_finished_fetch(&key);
             drop(shard);
             let found = answer?;
-            // `follow` also creates the parent directory's record if there is none, so that `keep` can add the name to
-            // it.
-            self.directories.lock().follow(&(mount, split(path).0.to_owned())).has_missed_file = found.file().is_none();
-            self.keep(stamp, mount, path, found.clone());
+            self.keep_stat(stamp, mount, path, found.clone());
             // The request that this one has joined may have been sent before the file was written.
             if !has_joined || asker.trusts(&found) {
                 return Ok(found);
