@@ -35,6 +35,12 @@ impl Default for EarlierReads {
     }
 }
 
+/// The time that has certainly passed on the master's clock, which may be slower and also rounds to milliseconds. With a
+/// greater age, the master would check a read against the same cached answer that has served it.
+fn least_age_ms(own_ms: u64) -> u64 {
+    (own_ms - own_ms / 4).saturating_sub(2)
+}
+
 impl AsyncFile {
     /// Records that a program gets the content of this file, for [`AsyncClient::check_earlier_read`]. Only a POSIX mount
     /// has to call this, because it also opens files for other purposes.
@@ -73,7 +79,7 @@ impl AsyncClient {
         let read = client.earlier_reads.lock().0.peek(&hash_of(&path)).copied();
         let is_due = |read: &Read| read.refused_ms.is_none_or(|refused_ms| now_ms < refused_ms + REFUSAL_MS);
         let Some(read @ Read { version, opened_ms, .. }) = read.filter(is_due) else { return Ok(()) };
-        let age_ms = (write_type != WriteType::AsyncThrough).then(|| now_ms.saturating_sub(opened_ms));
+        let age_ms = (write_type != WriteType::AsyncThrough).then(|| least_age_ms(now_ms.saturating_sub(opened_ms)));
         let check = Operation::CheckRead(Box::new(EarlierRead { path: path.to_string(), version, opened_ms, age_ms }));
         let Err(error) = client.execute(check, client.deadline()).await else {
             client.earlier_reads.lock().0.pop(&hash_of(&path));
