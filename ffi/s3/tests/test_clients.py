@@ -155,6 +155,13 @@ def python(place, *scripts):
     return [sys.executable, "-u", "-c", "\n".join([PRELUDE, *scripts]), place.bucket, place.prefix + "x"]
 
 
+def at_once(statements):
+    """Gives each program its statement, and waits until all have printed `done`."""
+    for program, statement in statements.items():
+        print(statement, file=program.stdin, flush=True)
+    assert all("done\n" in program.stdout for program in statements), statements
+
+
 def write_and_check(setup, write, check, here, there, folder):
     run(here, python(here, setup, write), cwd=folder)
     run(there, python(there, setup, check), cwd=folder)
@@ -173,19 +180,13 @@ def test_two_writers_lose_no_commit(name, here, there):
         started(here, command, stdin=subprocess.PIPE) as first,
         started(there, command, stdin=subprocess.PIPE) as second,
     ):
-
-        def at_once(*statements):
-            for writer, statement in zip((first, second), statements):
-                print(statement, file=writer.stdin, flush=True)
-            assert "done\n" in first.stdout and "done\n" in second.stdout, statements
-
         count = 1 + 2 * COMMITS_PER_WRITER
-        at_once("create()", "pass")
+        at_once({first: "create()"})
         for number in range(1, count, 2):
-            at_once(f"commit = prepare({number})", f"commit = prepare({number + 1})")
-            at_once("commit()", "commit()")
+            at_once({first: f"commit = prepare({number})", second: f"commit = prepare({number + 1})"})
+            at_once({first: "commit()", second: "commit()"})
         check = f"numbers, commits = read(); same(numpy.sort(numbers), range({count})); same(commits, {count})"
-        at_once(check, check)
+        at_once({first: check, second: check})
 
 
 # The environment of a job that has an identity at AWS, and another store. Nothing listens on port 9.
