@@ -35,6 +35,10 @@ impl Memory {
         );
     }
 
+    pub(crate) fn keep_fetched(&self, block: BlockId, bytes: Bytes) {
+        self.0.lock().insert(block, Block { bytes, dirty: None });
+    }
+
     pub(crate) fn get(&self, block: BlockId) -> Option<Bytes> {
         self.0.lock().get(&block).map(|block| block.bytes.clone())
     }

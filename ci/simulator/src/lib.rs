@@ -94,7 +94,7 @@ pub enum Scenario {
     /// Two clusters with users and another program write private files and links, while indexes are late, unreadable or
     /// gone, and one cluster dies
     Labels,
-    /// Clients poll and scan while another program changes the bucket, and the masters fail
+    /// Clients poll, scan and edit while another program changes the bucket, and the masters fail
     Freshness,
     /// Conditional and multipart puts through two S3 endpoints, under the faults of `random`
     Endpoints,
@@ -181,6 +181,8 @@ pub enum Bug {
     DroppedLabel,
     /// The cache is trusted for 30 s, whatever a request asks for
     TrustedCache,
+    /// A client replaces a file without knowing that it has read it
+    ForgottenRead,
 }
 
 /// Simulates one history. The same build, seed and options give the same report.

@@ -43,7 +43,7 @@ pub enum Violation {
     DataLost(String),
     /// A call of a mount has a result that POSIX or docs/mount.md does not allow.
     WrongAnswer(String),
-    /// The holder of a lock has not seen what an earlier holder wrote.
+    /// A program has replaced content that it has not seen, although it read the file later.
     LostUpdate(String),
     /// In the end the under-store does not hold exactly the persisted files of the namespace.
     StoreDiffers(String),
@@ -67,7 +67,7 @@ impl fmt::Display for Violation {
             Self::TwoWinners(details) => write!(f, "an exclusive create has two winners: {details}"),
             Self::DataLost(details) => write!(f, "a file is lost: {details}"),
             Self::WrongAnswer(details) => write!(f, "a program got a wrong answer: {details}"),
-            Self::LostUpdate(details) => write!(f, "a lock did not order the changes of its file: {details}"),
+            Self::LostUpdate(details) => write!(f, "an update is lost: {details}"),
             Self::StoreDiffers(details) => write!(f, "the under-store differs from the namespace: {details}"),
             Self::BrokenRule(details) => write!(f, "a rule of writes is broken: {details}"),
             Self::Stopped(details) => write!(f, "a process stopped: {details}"),

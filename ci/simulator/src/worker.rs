@@ -25,7 +25,7 @@ use crate::cluster::{TOKEN, cluster};
 use crate::executor::{event, now_us, spawn};
 use crate::network::Machine;
 use crate::socket::{Connection, SimulatedRuntime};
-use crate::{store, zones};
+use crate::{Scenario, store, zones};
 
 const READ_BYTES: usize = 4096;
 const MEMORY_PAGES: u64 = 512;
@@ -262,11 +262,16 @@ impl Worker {
             None => return self.agent.read_unpersisted(claims, range).await,
         };
         let store = self.agent.store(claims.mount).await?;
-        let mut sink = Fetch { claims, content: Vec::new(), may_serve: true };
+        let mut sink = Fetch { claims, content: Vec::new(), may_serve: true, is_guarded: false };
         let fetched = store.read(&path, &token, range, &mut sink).await;
         if !sink.may_serve {
             event("object refused for its label", format_args!("{path}"));
             return Err(Failure::new(Status::VersionChanged, "the master must check the object's label"));
+        }
+        // Only a cache can serve outdated content. The other scenarios want each read to meet the faults of the store.
+        let caches = cluster().options.scenario == Scenario::Freshness && !sink.is_guarded;
+        if caches && fetched.is_ok() && sink.content.len() == length {
+            self.memory.keep_fetched(block, sink.content.clone().into());
         }
         fetched.map(|()| sink.content.into()).map_err(|error| {
             let failure = error.to_failure("reading", &claims.path);
@@ -280,6 +285,8 @@ struct Fetch<'a> {
     claims: &'a Claims,
     content: Vec<u8>,
     may_serve: bool,
+    /// Whether the object is private or a link.
+    is_guarded: bool,
 }
 
 impl citius_understore::ReadSink for Fetch<'_> {
@@ -289,6 +296,7 @@ impl citius_understore::ReadSink for Fetch<'_> {
 
     fn receive_headers(&mut self, metadata: citius_wire::Properties, _: i64) {
         self.may_serve &= self.claims.may_serve(&metadata);
+        self.is_guarded = citius_wire::Label::read(&metadata).is_some_and(|label| label.guards());
     }
 }
 

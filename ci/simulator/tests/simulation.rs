@@ -111,8 +111,20 @@ fn reads_in_fallback_are_linearizable() {
 }
 
 #[test]
-fn no_answer_is_older_than_the_rule_of_freshness_allows() {
-    let expected = ["cached answer", "earlier state in a scan", "metadata lease used", "crash", "fallback"];
+fn beside_another_program_no_answer_is_too_old_no_update_is_lost_and_nothing_private_is_read() {
+    let expected = [
+        "answer without a leader",
+        "cached answer",
+        "crash",
+        "current content rewritten",
+        "earlier state in a scan",
+        "fallback",
+        "metadata lease used",
+        "outdated rewrite refused",
+        "private object read",
+        "private object refused",
+        "private object refused without a leader",
+    ];
     check_histories(Scenario::Freshness, INTERFACE_SEEDS, &expected);
 }
 
@@ -330,6 +342,18 @@ fn private_files_and_links_stay_so_in_a_shared_bucket() {
 #[test]
 fn a_cache_that_ignores_the_limits_of_requests_is_found() {
     assert_is_found(Bug::TrustedCache, Scenario::Freshness, |violation| matches!(violation, Violation::WrongAnswer(_)));
+}
+
+#[test]
+fn a_rewrite_after_an_outdated_read_is_found() {
+    assert_is_found(Bug::ForgottenRead, Scenario::Freshness, |violation| matches!(violation, Violation::LostUpdate(_)));
+}
+
+#[test]
+fn a_private_object_that_a_scan_reads_is_found() {
+    assert_is_found(Bug::DroppedLabel, Scenario::Freshness, |violation| {
+        matches!(violation, Violation::PrivateContentRead(_))
+    });
 }
 
 #[test]
