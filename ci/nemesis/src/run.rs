@@ -86,7 +86,7 @@ pub fn run(options: &Options) -> Result<Record> {
     let cluster = Cluster::start(&find(&options.citius)?, &find(&options.weed)?, &folder, &mut random)?;
 
     let faults = Faults::new(&options.through);
-    let workload = Workload::connect(&cluster, &options.through, &faults.cues)?;
+    let workload = Workload::connect(&cluster, &options.through, &faults.cues, random.fork())?;
     let disturbed = disturb(options, &cluster, &workload, &faults, &mut random);
     let directories = workload.directories.into_inner();
     let mut ended = faults.ended.into_inner();
@@ -102,7 +102,9 @@ pub fn run(options: &Options) -> Result<Record> {
 
     println!("{} pages of the scratch directory were compared", workload.scratch.loads.load(Ordering::Relaxed));
     violations.extend(workload.scratch.audit(&cluster));
-    for (summary, found) in [workload.pipelines.audit(&cluster)?, workload.fallback.audit()] {
+    for (summary, found) in
+        [workload.pipelines.audit(&cluster)?, workload.fallback.audit(), workload.freshness.audit()?]
+    {
         println!("{summary}");
         violations.extend(found);
     }

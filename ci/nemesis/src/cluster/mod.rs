@@ -102,6 +102,11 @@ impl Cluster {
         self.started.elapsed()
     }
 
+    /// The token of the cluster.
+    pub(crate) fn token(&self) -> &Token {
+        &self.token
+    }
+
     /// The program under test.
     pub(crate) fn program(&self) -> &Path {
         &self.citius
@@ -131,13 +136,13 @@ impl Cluster {
     /// Connects a client whose calls give up after `timeout`. Each of its connections originates from the simulated
     /// host (network namespace) of the thread that opens it.
     pub(crate) fn connect(&self, timeout: Duration) -> Result<Client> {
-        self.connect_as(self.token.clone(), timeout)
+        self.connect_as(self.token.clone(), Config::default(), timeout)
     }
 
-    /// The same with the token of a user.
-    pub(crate) fn connect_as(&self, token: Token, timeout: Duration) -> Result<Client> {
+    /// The same with the token of a user, and further settings.
+    pub(crate) fn connect_as(&self, token: Token, config: Config, timeout: Duration) -> Result<Client> {
         let endpoint = Endpoint::new(server::master_addresses(), token);
-        Ok(Client::connect(endpoint, Config { timeout, transfer_timeout: timeout, ..Config::default() })?)
+        Ok(Client::connect(endpoint, Config { timeout, transfer_timeout: timeout, ..config })?)
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use citius_client::{Client, MountOptions, Secret};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -142,6 +142,20 @@ impl Stores {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Writes an object directly to the bucket. Each line of `headers` ends in CRLF.
+    pub(crate) fn put_object(&self, path: &str, headers: &str, bytes: &[u8]) -> Result<()> {
+        let (status, _) = request("PUT", path, headers, bytes)?;
+        ensure!(status == 200, "PUT {path} returned {status}");
+        Ok(())
+    }
+
+    /// Deletes an object directly in the bucket.
+    pub(crate) fn delete_object(&self, path: &str) -> Result<()> {
+        let (status, _) = request("DELETE", path, "", b"")?;
+        ensure!(status == 204, "DELETE {path} returned {status}");
+        Ok(())
     }
 
     /// Maps a Citius path to its file in a local-folder under-store. Returns `None` for a path in the S3 bucket, which

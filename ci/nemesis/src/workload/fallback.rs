@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Result;
-use citius_client::{Attributes, Client, CreateOptions, Error, MountOptions, Status, Token, User, UserRole};
+use citius_client::{Attributes, Client, Config, CreateOptions, Error, MountOptions, Status, Token, User, UserRole};
 use parking_lot::Mutex;
 
 use crate::checker::{Kind, Violation};
@@ -28,7 +28,7 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(2);
 const REPEATS: usize = 20_000;
 
 pub(crate) struct Fallback {
-    stranger: Token,
+    pub(super) stranger: Token,
     acknowledged: AtomicU64,
     /// For each mount, the reads that have succeeded, and all reads.
     reads: Mutex<[(u64, u64); MOUNTS.len()]>,
@@ -69,7 +69,7 @@ impl Fallback {
     pub(super) fn read(&self, cluster: &Cluster, host: Host, is_over: &AtomicBool) -> Result<()> {
         host.enter()?;
         let reader = &cluster.connect(READ_TIMEOUT)?;
-        let stranger = &cluster.connect_as(self.stranger.clone(), READ_TIMEOUT)?;
+        let stranger = &cluster.connect_as(self.stranger.clone(), Config::default(), READ_TIMEOUT)?;
         // She learns the ring by a read that is allowed.
         drop(read_file(stranger, &format!("{}/file", MOUNTS[0])));
         thread::scope(|scope| {

@@ -3,6 +3,7 @@
 //! - `scenarios`, `mounts` and `endpoints` have the scenarios for Rust clients, programs on FUSE mounts and S3 clients.
 //! - `scratch` has programs that share files in a scratch directory, which has no under-store.
 //! - `fallback` has readers of one file, in a mount with fallback and in one without.
+//! - `freshness` has clients that poll, scan and edit beside a program that bypasses Citius.
 //! - `pipelines` has commands whose outputs only lineage protects.
 //! - `session` makes and records the calls of one client.
 //! - `program` makes and records the system calls of one program.
@@ -14,6 +15,7 @@ mod content;
 mod endpoints;
 mod fallback;
 mod format;
+mod freshness;
 mod mounts;
 mod pipelines;
 mod program;
@@ -31,6 +33,7 @@ use parking_lot::Mutex;
 
 pub(crate) use self::audit::{audit, await_backlog};
 use self::fallback::Fallback;
+use self::freshness::Freshness;
 use self::pipelines::Pipelines;
 use self::scenarios::{RACE, SCENARIOS, Scenario};
 use self::scratch::Scratch;
@@ -104,6 +107,7 @@ pub(crate) struct Workload<'a> {
     operator: Client,
     pub(crate) scratch: Scratch,
     pub(crate) fallback: Fallback,
+    pub(crate) freshness: Freshness<'a>,
     pub(crate) pipelines: Pipelines,
     /// The directories whose scenarios have ended.
     pub(crate) directories: Mutex<Vec<Directory>>,
@@ -115,7 +119,12 @@ pub(crate) struct Workload<'a> {
 }
 
 impl<'a> Workload<'a> {
-    pub(crate) fn connect(cluster: &'a Cluster, interfaces: &'a [Interface], cues: &'a Cues) -> Result<Self> {
+    pub(crate) fn connect(
+        cluster: &'a Cluster,
+        interfaces: &'a [Interface],
+        cues: &'a Cues,
+        random: Random,
+    ) -> Result<Self> {
         let mut clients = Vec::new();
         for host in CLIENTS {
             host.enter()?;
@@ -127,6 +136,7 @@ impl<'a> Workload<'a> {
         }
         OPERATOR.enter()?;
         let operator = cluster.connect(SHORT_TIMEOUT)?;
+        let fallback = Fallback::mount(&cluster.connect(LONG_TIMEOUT)?)?;
         Ok(Self {
             cluster,
             interfaces,
@@ -134,7 +144,8 @@ impl<'a> Workload<'a> {
             clients,
             operator,
             scratch: Scratch::mount(&cluster.connect(LONG_TIMEOUT)?)?,
-            fallback: Fallback::mount(&cluster.connect(LONG_TIMEOUT)?)?,
+            freshness: Freshness::mount(cluster, &fallback.stranger, random)?,
+            fallback,
             pipelines: Pipelines::default(),
             directories: Mutex::default(),
             acknowledged: AtomicU64::new(0),
@@ -165,6 +176,7 @@ impl<'a> Workload<'a> {
                 scope.spawn(move || self.fallback.read(self.cluster, *host, is_over));
             }
             scope.spawn(|| self.fallback.write(&self.operator, is_over));
+            scope.spawn(|| self.freshness.run(is_over));
             let mut running: Vec<Running<'_>> = Vec::new();
             let mut number = 0;
             while !is_over.load(Ordering::Relaxed) {
