@@ -35,7 +35,7 @@ final class DeltaTests extends TwoWriters {
     }
 
     @Override
-    void create() {
+    public void create() {
         table().createTransactionBuilder(engine, "test", Operation.CREATE_TABLE).withSchema(engine, SCHEMA).build(engine)
                 .commit(engine, CloseableIterable.emptyIterable());
     }
@@ -60,7 +60,7 @@ final class DeltaTests extends TwoWriters {
     }
 
     @Override
-    List<Long> read() throws IOException {
+    public List<Long> read() throws IOException {
         List<Long> ids = new ArrayList<>();
         for (var batch : table().getLatestSnapshot(engine).getScanBuilder().build().getScanFiles(engine).toInMemoryList()) {
             var files = batch.getRows().map(InternalScanFileUtils::getAddFileStatus);

@@ -38,7 +38,7 @@ final class IcebergTests extends TwoWriters {
     }
 
     @Override
-    void create() {
+    public void create() {
         catalog().createTable(NAME, SCHEMA);
     }
 
@@ -57,7 +57,7 @@ final class IcebergTests extends TwoWriters {
     }
 
     @Override
-    List<Long> read() throws IOException {
+    public List<Long> read() throws IOException {
         return read(catalog().loadTable(NAME));
     }
 

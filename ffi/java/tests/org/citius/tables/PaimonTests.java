@@ -23,7 +23,7 @@ final class PaimonTests extends TwoWriters {
             CatalogContext.create(Options.fromMap(Map.of("warehouse", location, "cache-enabled", "false"))));
 
     @Override
-    void create() throws Exception {
+    public void create() throws Exception {
         catalog.createDatabase(NAME.getDatabaseName(), false);
         catalog.createTable(NAME, Schema.newBuilder().column("id", DataTypes.BIGINT()).build(), false);
     }
@@ -45,7 +45,7 @@ final class PaimonTests extends TwoWriters {
     }
 
     @Override
-    List<Long> read() throws Exception {
+    public List<Long> read() throws Exception {
         List<Long> ids = new ArrayList<>();
         ReadBuilder builder = catalog.getTable(NAME).newReadBuilder();
         builder.newRead().createReader(builder.newScan().plan()).forEachRemaining(row -> ids.add(row.getLong(0)));

@@ -14,8 +14,7 @@ abstract class TableInAndOut<T extends TwoWriters> extends InAndOut {
 
     @Override
     protected void start(String location, Configuration settings) {
-        format.location = location;
-        settings.forEach(setting -> format.conf.set(setting.getKey(), setting.getValue()));
+        format.at(location, settings);
     }
 
     @Override
@@ -25,7 +24,7 @@ abstract class TableInAndOut<T extends TwoWriters> extends InAndOut {
 
     @Override
     protected void append(long id) throws Exception {
-        format.prepare(id).call();
+        format.append(id);
     }
 
     @Override

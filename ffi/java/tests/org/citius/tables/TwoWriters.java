@@ -16,7 +16,7 @@ import org.apache.hadoop.conf.Configuration;
 import org.junit.jupiter.api.Test;
 
 /** Two writers append to a table and start each commit at the same moment. No row may be lost or doubled. */
-abstract class TwoWriters {
+abstract class TwoWriters implements BesideAWriter.Table {
     private static final int WRITERS = 2;
     private static final int ROUNDS = 15;
     private static final int ROUND_SECONDS_MAX = 120;
@@ -24,13 +24,20 @@ abstract class TwoWriters {
     final Configuration conf = new Configuration();
     String location = System.getenv("CITIUS_URI") + "/tables/" + UUID.randomUUID();
 
-    /** Creates a table with one column of longs, {@code id}. */
-    abstract void create() throws Exception;
+    /** Uses another table, with further settings. */
+    TwoWriters at(String location, Configuration settings) {
+        this.location = location;
+        settings.forEach(setting -> conf.set(setting.getKey(), setting.getValue()));
+        return this;
+    }
 
     /** Loads the table, writes a data file with one row, and returns the action that commits it. */
     abstract Callable<?> prepare(long id) throws Exception;
 
-    abstract List<Long> read() throws Exception;
+    @Override
+    public void append(long id) throws Exception {
+        prepare(id).call();
+    }
 
     abstract long commitCount() throws Exception;
 
