@@ -87,11 +87,8 @@ impl Observer {
             if answer.length.is_some() {
                 newest_us = newest_us.max(versions[oldest].began_us);
             }
-            // The listings of some stores lag, so one that lacks a name does not overrule a cached stat.
-            if answer.length.is_some() || !answer.is_listing {
-                let seen = self.seen.entry(answer.key.to_owned()).or_default();
-                *seen = oldest.max(*seen);
-            }
+            let seen = self.seen.entry(answer.key.to_owned()).or_default();
+            *seen = oldest.max(*seen);
         }
         self.newest_us = newest_us;
         Ok(age_us)
@@ -124,7 +121,7 @@ impl Observer {
         let second_ago_us = called_us.saturating_sub(SECOND_US);
         // Time does not run backward: a program that has seen a commit sees the files that were written before it.
         let scan_us = self.scan_began_us.map(|began_us| began_us.max(self.newest_us).min(called_us));
-        match (self.role, scan_us) {
+        let since_us = match (self.role, scan_us) {
             (Role::StandIn | Role::Endpoint, _) if length.is_none() && !is_listing => called_us,
             (Role::StandIn, None) => called_us,
             (Role::StandIn, Some(scan_us)) => scan_us.max(second_ago_us),
@@ -133,7 +130,8 @@ impl Observer {
             (Role::Library, Some(scan_us)) => {
                 scan_us.saturating_sub(SECOND_US).max(called_us.saturating_sub(SCAN_AGE_US_MAX))
             }
-        }
+        };
+        if is_listing { since_us.max(self.newest_us.min(called_us)) } else { since_us }
     }
 }
 

@@ -60,7 +60,7 @@ pub trait Host: Send + Sync {
     async fn recall(&self, path: &NamespacePath);
 
     /// Takes note of a page that a store has listed. `unexpected` are the names for which the cache had something else.
-    fn note_page(&self, source: &Source, directory: &str, entries: &[(String, Found)], unexpected: &[&str]);
+    fn note_page(&self, source: &Source, directory: &str, entries: &[(String, Found)], unexpected: &[String]);
 }
 
 /// The view of all mounts.

@@ -135,8 +135,9 @@ impl StoreListing {
             let page = page.map_err(|error| failure_of_store("listing", &error, &self.path));
             if let (Some(stamp), Err(Failure { status: Status::NotFound | Status::NotADirectory, .. })) =
                 (&*stamp, &page)
+                && cache.keep_missing_directory(stamp, self.purpose)
             {
-                cache.keep_page(stamp, None, &[], self.purpose);
+                view.host.recall(&self.path).await;
             }
             let Page { entries, refused } = page?;
             self.source.outage.note_answer();

@@ -36,7 +36,7 @@ impl Host for ViewHost {
 
     /// Advances a directory's modification time when a listing shows entries that other programs have added.
     /// `unexpected` holds the names for which the listing contradicts the cache.
-    fn note_page(&self, source: &Source, directory: &str, entries: &[(String, Found)], unexpected: &[&str]) {
+    fn note_page(&self, source: &Source, directory: &str, entries: &[(String, Found)], unexpected: &[String]) {
         let mount = source.id;
         let newest_ms = self.leader.state(|state| {
             let is_foreign = |name: &str| !is_own_entry(state, source, &join(directory, name));

@@ -256,13 +256,15 @@ impl Directory {
     ///
     /// Some stores return outdated listings. A page is outdated if it lacks a name for which `is_known_to_exist`
     /// returns true. The cache then forgets which names are missing from this directory.
+    ///
+    /// Returns the known names that the page lacks.
     pub(super) fn replace(
         &mut self,
         stamp: &ListingStamp,
         after: &str,
         listed: &[&str],
         is_known_to_exist: impl Fn(&str) -> bool,
-    ) {
+    ) -> Vec<Box<str>> {
         let end = listed.last().copied();
         if let Some(last) = end {
             let gap_ms = self.gap_at(last).1;
@@ -281,12 +283,14 @@ impl Directory {
             }
         }
         if gone.iter().any(|name| is_known_to_exist(name)) {
-            return self.forget_gaps();
+            self.forget_gaps();
+            return gone;
         }
-        for name in gone {
-            self.names.remove(&name);
+        for name in &gone {
+            self.names.remove(name);
             self.bytes -= NAME_BYTES + name.len();
         }
+        gone
     }
 
     /// Adds a name unless it is already known, and returns its entry.

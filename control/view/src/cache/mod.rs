@@ -87,6 +87,8 @@ struct Entry {
     requested_ms: u64,
     /// Whether this version was written through this master.
     is_own: bool,
+    /// Whether a later listing has lacked the path. Such an entry is not served, and only tells that listings may lag.
+    is_doubted: bool,
 }
 
 impl Entry {
@@ -234,6 +236,15 @@ impl MetadataCache {
         shard.keep(&key, found, requested_ms);
     }
 
+    /// Stops serving the file or directory at a path that a listing lacks, unless it was seen after that listing began.
+    /// Returns whether it was served so far.
+    fn doubt(&self, mount: MountId, path: &str, listed_ms: u64) -> bool {
+        let (key, mut shard) = self.locate(mount, path);
+        let entry = shard.entries.peek_mut(&key as &dyn KeyParts);
+        let entry = entry.filter(|entry| entry.found != Found::Nothing && entry.requested_ms <= listed_ms);
+        entry.is_some_and(|entry| !std::mem::replace(&mut entry.is_doubted, true))
+    }
+
     /// Caches a store's answer, unless a path of the shard was changed since the request.
     pub(crate) fn keep(&self, stamp: FetchStamp, mount: MountId, path: &str, found: Found) {
         let (key, mut shard) = self.locate(mount, path);
@@ -333,7 +344,7 @@ impl MetadataCache {
         let (key, mut shard) = self.locate(mount, path);
         shard.changes += 1;
         match found {
-            Some(found) => shard.put(&key, Entry { found, requested_ms: now_ms, is_own: true }),
+            Some(found) => shard.put(&key, Entry { found, requested_ms: now_ms, is_own: true, is_doubted: false }),
             None => drop(shard.remove(&key)),
         }
     }
@@ -411,14 +422,14 @@ impl Shard {
         let known = self.entries.get(key as &dyn KeyParts);
         if known.is_none_or(|known| known.requested_ms <= requested_ms) {
             let is_own = known.is_some_and(|known| known.is_own && !known.found.differs_from(&found));
-            self.put(key, Entry { found, requested_ms, is_own });
+            self.put(key, Entry { found, requested_ms, is_own, is_doubted: false });
         }
     }
 
     /// Returns an entry that is still valid, and counts the request that this saves.
     #[inline]
     fn hit(&mut self, key: &BorrowedKey<'_>, is_valid: impl FnOnce(&Entry) -> bool) -> Option<&Found> {
-        let entry = self.entries.get(key as &dyn KeyParts).filter(|entry| is_valid(entry))?;
+        let entry = self.entries.get(key as &dyn KeyParts).filter(|entry| !entry.is_doubted && is_valid(entry))?;
         self.hits += 1;
         *self.saved_requests.entry(key.mount).or_default() += 1;
         Some(&entry.found)

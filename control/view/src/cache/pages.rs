@@ -90,13 +90,13 @@ impl MetadataCache {
     /// Caches the listing page that follows the name `after`. Pass `None` if the listing cannot prove that other names
     /// are absent, as when it has skipped names that Citius cannot represent. Returns the names for which the page
     /// replaced different cached metadata.
-    pub(crate) fn keep_page<'a>(
+    pub(crate) fn keep_page(
         &self,
         stamp: &ListingStamp,
         after: Option<&str>,
-        entries: &'a [(String, Found)],
+        entries: &[(String, Found)],
         purpose: ListedFor,
-    ) -> Vec<&'a str> {
+    ) -> Vec<String> {
         let mount = stamp.directory.0;
         let path_of = |name: &str| join(&stamp.directory.1, name);
         let apply = |directory: &mut Directory| {
@@ -112,7 +112,7 @@ impl MetadataCache {
                 {
                     self.keep_listed(mount, &path, found.clone().listed(cached.as_ref()), stamp.at_ms);
                     if purpose == ListedFor::Reader && differs.unwrap_or(directory.missing_since(name).is_some()) {
-                        replaced.push(name.as_str());
+                        replaced.push(name.clone());
                     }
                 }
             }
@@ -121,10 +121,14 @@ impl MetadataCache {
                 cached.is_some_and(|(found, at_ms)| found != Found::Nothing && stamp.recent.accepts(at_ms))
             };
             let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
-            match after {
-                Some(after) => directory.replace(stamp, after, &names, exists),
-                None => directory.forget_gaps(),
-            }
+            let Some(after) = after else {
+                directory.forget_gaps();
+                return replaced;
+            };
+            let gone = directory.replace(stamp, after, &names, exists).into_iter().map(String::from);
+            replaced.extend(
+                gone.filter(|name| purpose == ListedFor::Reader && self.doubt(mount, &path_of(name), stamp.at_ms)),
+            );
             replaced
         };
         if !entries.is_empty() && self.missing_since(mount, &stamp.directory.1).is_some() {
@@ -136,9 +140,20 @@ impl MetadataCache {
         })
     }
 
+    /// Records that the directory of a listing does not exist. Returns whether any of its entries were still served.
+    pub(crate) fn keep_missing_directory(&self, stamp: &ListingStamp, purpose: ListedFor) -> bool {
+        let (mount, path) = &stamp.directory;
+        let apply = |directory: &mut Directory| {
+            directory.forget_gaps();
+            let names = directory.names_after("").filter(|_| purpose == ListedFor::Reader);
+            names.filter(|(name, _)| self.doubt(*mount, &join(path, name), stamp.at_ms)).count() > 0
+        };
+        self.directories.lock().update(stamp, apply).unwrap_or(false)
+    }
+
     /// Drops the cached entries that a page contradicts, and returns their names. This is for a page that is too old to
     /// be cached itself.
-    fn drop_contradicted<'a>(&self, stamp: &ListingStamp, entries: &'a [(String, Found)]) -> Vec<&'a str> {
+    fn drop_contradicted(&self, stamp: &ListingStamp, entries: &[(String, Found)]) -> Vec<String> {
         let (mount, directory) = &stamp.directory;
         let mut dropped = Vec::new();
         for (name, found) in entries {
@@ -149,7 +164,7 @@ impl MetadataCache {
             };
             if is_contradicted {
                 self.changed(*mount, &path, None, stamp.at_ms);
-                dropped.push(name.as_str());
+                dropped.push(name.clone());
             }
         }
         dropped
@@ -363,6 +378,25 @@ mod tests {
         assert_eq!((list(&cache, 3), cache.missing_since(MOUNT, "d/b")), (None, None));
     }
 
+    /// Time ran backward: a stat showed a file that a listing had just lacked.
+    #[test]
+    fn a_name_that_a_listing_lacks_is_asked_for_again() {
+        for (listed_ms, has_directory) in [(2, true), (100_000, true), (2, false)] {
+            let cache = MetadataCache::new(1 << 20);
+            keep_all(&cache, &cache.begin_listing(MOUNT, "d", MINUTE, 0), &[entry("a", 1), entry("b", 1)]);
+            let stamp = cache.begin_listing(MOUNT, "d", MINUTE, listed_ms);
+            if has_directory {
+                assert_eq!(cache.keep_page(&stamp, Some(""), &[entry("b", 1)], ListedFor::Reader), ["a"]);
+            } else {
+                assert!(cache.keep_missing_directory(&stamp, ListedFor::Reader));
+            }
+            assert_eq!(
+                ["d/a", "d/b"].map(|path| cache.fresh(MOUNT, path, Since::EVER).is_some()),
+                [false, has_directory]
+            );
+        }
+    }
+
     #[tokio::test]
     async fn a_listing_that_omits_a_readable_name_proves_nothing() {
         let cache = MetadataCache::new(1 << 20);
@@ -379,7 +413,7 @@ mod tests {
         let stamp = cache.begin_listing(MOUNT, "d", MINUTE, 1);
         let entries = [entry("a", 1), entry("b", 1)];
         let keep = |count| cache.keep_page(&stamp, Some(""), &entries[..count], ListedFor::Reader);
-        assert_eq!([1, 2].map(keep), [vec![], vec!["b"]]);
+        assert_eq!([1, 2].map(keep), [vec![], vec!["b".to_owned()]]);
     }
 
     proptest! {

@@ -165,14 +165,15 @@ impl ClientInner {
             (_, Some(since)) => return Need::of_work(since, Freshness::AGE_MS_MAX, now),
             _ => {}
         }
-        let (began, follows_writer) =
-            self.with_scan(|scan, now| (scan.ask(subject, now), scan.follows_writer())).unwrap_or_default();
+        let ask = |scan: &mut Scan, now| (scan.ask(subject, now), scan.follows_writer(), scan.seen_change(subject));
+        let (began, follows_writer, seen_change) = self.with_scan(ask).unwrap_or_default();
         let need = match began {
             Some(began) => Need::in_scan(usual, began, now),
             None if subject.is_listing && !usual.trusts_missing => Need { since: now, ..Need::usual(usual, now) },
             None => Need::usual(usual, now),
         };
-        Need { trusts_missing: need.trusts_missing && (subject.is_listing || !follows_writer), ..need }
+        let since = seen_change.map_or(need.since, |at| at.max(need.since));
+        Need { since, trusts_missing: need.trusts_missing && (subject.is_listing || !follows_writer), ..need }
     }
 
     /// The operation that must lead a batch of reads with this need, if any.

@@ -8,6 +8,7 @@
 //! - a call outside the tree, until so many have come that the tree grows to hold them.
 //!
 //! Time must not run backward. So a scan begins anew when its process makes a change, or gets an answer that shows one.
+//! A process that only reads then gets no answer from before that change, not even one that is under a second old.
 
 use super::hash_of;
 use citius_wire::{Freshness, is_at_or_below, split};
@@ -42,6 +43,9 @@ pub(super) struct Scan {
     /// Answers that were fetched from this time on may be used.
     since: Instant,
     last_call: Instant,
+    /// When an answer last differed from an earlier one, and the latest time at which a file in any answer was written.
+    difference: Option<Instant>,
+    newest_write: Option<Instant>,
     /// Whether the last name was that of a file that had just been written, and whether the process has made a change.
     is_last_file_new: bool,
     has_changed: bool,
@@ -73,8 +77,19 @@ impl Subject<'_> {
 
 impl Scan {
     pub(super) fn new(now: Instant) -> Self {
-        let (top, strays, used, repeats) = Default::default();
-        Self { since: now, last_call: now, is_last_file_new: false, has_changed: false, top, strays, used, repeats }
+        let (difference, newest_write, top, strays, used, repeats) = Default::default();
+        Self {
+            since: now,
+            last_call: now,
+            difference,
+            newest_write,
+            is_last_file_new: false,
+            has_changed: false,
+            top,
+            strays,
+            used,
+            repeats,
+        }
     }
 
     pub(super) fn has_ended(&self, now: Instant) -> bool {
@@ -101,6 +116,15 @@ impl Scan {
         self.is_last_file_new && !self.has_changed
     }
 
+    /// The time of the latest change by another program that the answer must not precede. A file that is merely new
+    /// counts only for listings, because a program that reads what another has just written would wait for each file.
+    pub(super) fn seen_change(&self, subject: Subject<'_>) -> Option<Instant> {
+        if self.has_changed {
+            return None;
+        }
+        if subject.is_listing { self.difference.max(self.newest_write) } else { self.difference }
+    }
+
     /// Records that the process is about to list every directory below `top`.
     pub(super) fn announce(&mut self, top: &str, now: Instant) {
         *self = Self { top: Some(top.trim_end_matches('/').to_owned()), ..Self::new(now) };
@@ -121,7 +145,7 @@ impl Scan {
             return self.note_new(subject.directory());
         };
         if earlier.digest != this.digest {
-            self.since = now;
+            (self.since, self.difference) = (now, Some(now));
             self.used.insert(hash, Use { at: earlier.at, ..this });
         }
         if subject.is_repeat(&earlier, now) {
@@ -134,6 +158,7 @@ impl Scan {
         self.last_call = now;
         if let Some(written) = sight.age_min.and_then(|age_min| now.checked_sub(age_min)) {
             self.since = self.since.max(written);
+            self.newest_write = self.newest_write.max(Some(written));
         }
     }
 
