@@ -58,7 +58,7 @@ mod writes;
 #[cfg(test)]
 mod tests;
 
-pub use access::permissions::{FolderLookup, Modes, RESERVED_ATTRIBUTE_PREFIX, Rights, check_not_part};
+pub use access::permissions::{FolderLookup, Modes, Rights, check_not_part};
 pub use access::shares::account_of;
 pub use access::stores::{RealMode, Stores};
 pub use access::users::{AccessChange, Credential, Users};
@@ -81,7 +81,7 @@ pub use command::{
 pub use encryption::{ENCRYPTED_LOG_FORMAT, Encryption, EncryptionChange};
 pub use entries::{
     Basis, BucketChange, Changed, CopiedFile, Entries, HARD_LINKS_FORMAT, LabelledObject, Metadata, Outgoing,
-    SetOccasion, SetOnFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, join, split,
+    SetOccasion, SetOnFile, Stamp, Stamped, StoredEntry, TTLS_MAX, Unstored, is_said_by, join, split,
 };
 pub use files::table::Files;
 pub use files::{

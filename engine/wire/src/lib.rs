@@ -8,6 +8,7 @@
 //! | `path` | normalized paths of the namespace |
 //! | `temporary` | the names that programs give a file until they rename it |
 //! | `attributes` | owner, mode and times that users set |
+//! | `index_entry` | the attributes of a path in the index of a bucket, and how two such entries are merged |
 //! | `hex` | hexadecimal text form of ids and tokens |
 //! | `shell` | quotes names for the commands that messages advise |
 //! | `settings_file` | limits and encoding of the files that options and settings name |
@@ -80,6 +81,7 @@ mod handshake;
 mod hello;
 mod hex;
 mod ids;
+mod index_entry;
 mod indexes;
 mod interfaces;
 mod jobs;
@@ -171,6 +173,7 @@ pub use ids::{
     BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, HoldId, Incarnation, JobId, LineageId, MountId, Place,
     Serial, StableId, UploadId, WorkerId, stable_hash,
 };
+pub use index_entry::{ACCESS_ACL, ACL_NAMES, Basis, CLOCK_SKEW_MS_MAX, Changed, DEFAULT_ACL, RESERVED_ATTRIBUTE_PREFIX, Stamp, Stamped, StoredEntry, lacks_rights, narrow};
 pub use indexes::{INDEXES_LISTED_MAX, IndexAction, IndexInfo, IndexOutcome};
 pub use interfaces::{Interface, InterfaceTraffic};
 pub use jobs::{

@@ -1,12 +1,12 @@
 //! Prepares changes of owner, mode, times and extended attributes.
 
-use citius_wire::{Attributes, EntryKind, ExtendedChange, Failure, NamespacePath, Status};
+use citius_wire::{RESERVED_ATTRIBUTE_PREFIX, Attributes, EntryKind, ExtendedChange, Failure, NamespacePath, Status};
 
 use super::Settings;
 use crate::callers::Principal;
 use crate::namespace::labels::Ask;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
-use crate::state::{Change, RESERVED_ATTRIBUTE_PREFIX};
+use crate::state::Change;
 use crate::view::Reliance;
 
 impl Settings {

@@ -8,7 +8,7 @@ use super::Mounts;
 use crate::failure;
 use crate::join::join_bounded;
 use crate::namespace::labels::{Ask, LABELS_AT_ONCE_MAX};
-use crate::state::join;
+use crate::state::{is_said_by, join};
 use crate::stores::table::Mounted;
 use crate::view::{Found, FoundFile};
 
@@ -30,7 +30,7 @@ impl Mounts {
             let at = StorePath::parse(join(directory.as_str(), name).trim_end_matches('/'))?;
             match (store.stat(&at).await, store.bucket()) {
                 (Ok(stat), Some(bucket)) if stat.is_file() => {
-                    Ok(!entry.is_said_by(&bucket.label(&at, &stat.token).await?.unwrap_or_default()))
+                    Ok(!is_said_by(entry, &bucket.label(&at, &stat.token).await?.unwrap_or_default()))
                 }
                 (Err(error), _) if error.is_not_found() => Ok(false),
                 (stat, _) => stat.map(|_| entry.has_attributes()),

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use citius_understore::{Error as StoreError, KeptAttributes};
-use citius_wire::{EntryKind, Failure, FileInfo, MountId, NamespacePath, Outcome};
+use citius_wire::{EntryKind, Failure, FileInfo, MountId, NamespacePath, Outcome, RESERVED_ATTRIBUTE_PREFIX};
 
 use super::{Reader, Resolver};
 use crate::callers::Links;
 use crate::failure;
-use crate::state::{RESERVED_ATTRIBUTE_PREFIX, State, join, split};
+use crate::state::{State, join, split};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
 

@@ -30,16 +30,11 @@ use crate::cluster::mounts::Mount;
 use crate::entries::{AttributeEntry, split};
 use crate::{Entries, State, Tree, Users};
 use citius_wire::{
-    Acl, Attributes, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, Persistence, READ, SEARCH,
+    ACCESS_ACL, ACL_NAMES, Acl, Attributes, DEFAULT_ACL, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, Persistence, READ, SEARCH,
     STICKY, SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name, rights_text, shell_operand,
 };
 use std::sync::Arc;
 
-/// The name prefix of extended attributes that only the master may set.
-pub const RESERVED_ATTRIBUTE_PREFIX: &str = "system.citius.";
-pub(crate) const ACCESS_ACL: &str = "system.citius.acl.access";
-pub(super) const DEFAULT_ACL: &str = "system.citius.acl.default";
-pub(crate) const ACL_NAMES: [&str; 2] = [ACCESS_ACL, DEFAULT_ACL];
 pub(crate) const TTL_OWNER: &str = "system.citius.ttl-owner";
 const OPEN_MODE: u32 = 0o777;
 /// The mode of a mount's root that has none, in a cluster with users. As in `/tmp`, they can add names of their own.

@@ -1,9 +1,9 @@
 //! Reads and changes the permissions that the replicated state records for a path itself.
 
-use super::permissions::{ACCESS_ACL, ACL_NAMES, DEFAULT_ACL, TTL_OWNER};
+use super::permissions::TTL_OWNER;
 use crate::entries::AttributeEntry;
 use crate::{Metadata, Modes, State};
-use citius_wire::{Failure, MountId, NamespacePath, Permissions, SYMLINK_MODE};
+use citius_wire::{ACCESS_ACL, ACL_NAMES, DEFAULT_ACL, Failure, MountId, NamespacePath, Permissions, SYMLINK_MODE};
 
 impl Modes<'_> {
     /// Whether the path's recorded owner is an existing user. An inherited owner does not count. The record remains

@@ -1,12 +1,12 @@
 //! Attributes that users have set: owner, group, mode, times and extended attributes.
 
-use super::{CLOCK_SKEW_MS_MAX, StoredEntry};
-use crate::access::permissions::{ACL_NAMES, RESERVED_ATTRIBUTE_PREFIX, TTL_OWNER};
+use super::StoredEntry;
+use crate::access::permissions::TTL_OWNER;
 use crate::command::Reply;
 use crate::writes::claimed_failure;
 use crate::{Entries, Mounts, State};
 use citius_wire::{
-    Account, Acl, Added, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE,
+    Account, Added, Attributes, CLOCK_SKEW_MS_MAX, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE,
     SharedLimit, Status, Time,
 };
 use rkyv::{Archive, Deserialize, Serialize};
@@ -164,46 +164,6 @@ impl AttributeEntry {
 
     pub(super) fn stored_at(&mut self, time_ms: Option<u64>) {
         self.details.stored_ms = self.attributes.modified.and(time_ms.or(self.details.stored_ms));
-    }
-}
-
-impl StoredEntry {
-    /// Whether the mode or an ACL may keep some user from reading the path, or from passing through it.
-    pub fn is_private(&self) -> bool {
-        self.attributes.mode.is_some_and(lacks_rights)
-            || self.extended.iter().any(|(name, _)| ACL_NAMES.contains(&&**name))
-    }
-
-    /// Whether the path is a symbolic link.
-    pub fn is_link(&self) -> bool {
-        self.attributes.mode == Some(SYMLINK_MODE)
-    }
-
-    pub(super) fn extended_bytes(&self) -> usize {
-        self.extended.iter().map(|(name, value)| name.len() + value.len()).sum()
-    }
-
-    /// Checks values that have come from a bucket.
-    ///
-    /// # Errors
-    /// `InvalidArgument` for anything that no command of a user could have set.
-    pub fn check(&self) -> Result<(), Failure> {
-        let invalid = |text: &str| Err(Failure::invalid(text));
-        self.attributes.check()?;
-        let stamp_ms = self.stamp.as_ref().map(|stamp| stamp.modified_ms.max(stamp.stamped_ms));
-        Attributes { modified: stamp_ms.max(self.time_valid_until_ms).map(Time::from_ms), ..Attributes::default() }
-            .check()?;
-        if self.extended_bytes() > EXTENDED_BYTES_MAX || !self.extended.is_sorted_by(|one, next| one.0 < next.0) {
-            return invalid("the extended attributes are too long, or not sorted");
-        }
-        for (name, value) in self.extended.iter().filter(|(name, _)| name.starts_with(RESERVED_ATTRIBUTE_PREFIX)) {
-            let is_acl = str::from_utf8(value).is_ok_and(|text| text.parse::<Acl>().is_ok());
-            // An ACL without a mode would be ignored.
-            if !ACL_NAMES.contains(&&**name) || !is_acl || self.attributes.mode.is_none() {
-                return invalid("an ACL is invalid, or has no mode");
-            }
-        }
-        Ok(())
     }
 }
 
@@ -380,12 +340,6 @@ impl State {
         );
         Err(Failure::new(Status::NoSpace, text))
     }
-}
-
-/// Whether a mode keeps some user from reading a path, or from passing through it.
-pub(super) fn lacks_rights(mode: u32) -> bool {
-    let owners = ((mode >> 6) & 0o5) | 0o4;
-    (mode >> 3) & mode & owners != owners
 }
 
 /// Whether two times are equal, or one is the other truncated to whole seconds. Some object stores report milliseconds

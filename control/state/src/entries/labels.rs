@@ -8,13 +8,11 @@
 //! - Reading a label changes nothing in the bucket. Attributes that come from a label alone stay out of the index,
 //!   until somebody changes them.
 
-use super::{AttributeEntry, Basis, Outgoing, Stamp, Stamped};
-use crate::access::permissions::{ACCESS_ACL, acl_in};
+use super::{AttributeEntry, Basis, Outgoing, Stamp, Stamped, StoredEntry};
+use crate::access::permissions::acl_in;
 use crate::{Entries, Metadata, Modes, State};
-use citius_wire::{ADMIN_USER, AttributeChange, Attributes, Label, LabelAuthor, MountId, SYMLINK_MODE};
+use citius_wire::{ACCESS_ACL, AttributeChange, Attributes, Label, LabelAuthor, MountId, SYMLINK_MODE, narrow};
 use rkyv::{Archive, Deserialize, Serialize};
-
-const OWNER_ONLY: u32 = 0o700;
 
 /// One version of an object, with its label.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -29,22 +27,6 @@ pub struct LabelledObject {
     pub label: Label,
     /// The stamp that the path had when this was still its version. If the stamp has changed, the label is outdated.
     pub stamp: Option<Stamp>,
-}
-
-/// Narrows `own` to what `other` allows too. If `other` is private and has another owner, neither owner keeps the file,
-/// because an owner could open it again.
-pub(super) fn narrow(own: &mut Attributes, other: &Attributes, has_same_acl: bool) {
-    let (Some(mode), Some(other_mode)) = (own.mode, other.mode) else { return };
-    let mut narrowed = mode & other_mode;
-    if other_mode & 0o004 == 0 || !has_same_acl {
-        if own.group != other.group || !has_same_acl {
-            narrowed &= OWNER_ONLY;
-        }
-        if own.owner != other.owner {
-            own.owner = Some(ADMIN_USER.to_owned());
-        }
-    }
-    own.mode = Some(narrowed);
 }
 
 impl Entries {
@@ -72,7 +54,7 @@ impl Entries {
     }
 
     pub(super) fn needs_guard(&self, mount: MountId, store_path: &str) -> bool {
-        self.attributes(mount, store_path).map(AttributeEntry::to_stored).is_some_and(|own| own.needs_guard())
+        self.attributes(mount, store_path).map(AttributeEntry::to_stored).is_some_and(|own| own.is_link() || own.is_private())
     }
 
     /// Whether a path has attributes of its own.
@@ -207,23 +189,16 @@ impl AttributeEntry {
     }
 }
 
-impl super::StoredEntry {
-    /// Whether an object with this label needs no index: the label has all that this entry says.
-    pub fn is_said_by(&self, label: &Label) -> bool {
-        let own = AttributeEntry::of_stored(self);
-        let said = AttributeChange {
-            attributes: label.attributes.clone(),
-            access_acl: label.acl.clone(),
-            ..AttributeChange::default()
-        };
-        let held = own.to_label();
-        let is_default = |held: &AttributeChange| held.attributes == Attributes::of_mode(Some(0o644));
-        (held == said || is_default(&held) && label.is_empty())
-            && held.attributes.mode == self.attributes.mode
-            && self.extended.len() == usize::from(held.access_acl.is_some())
-    }
-
-    fn needs_guard(&self) -> bool {
-        self.is_link() || self.is_private()
-    }
+/// Whether an object with this label needs no index: the label has all that the entry says.
+pub fn is_said_by(entry: &StoredEntry, label: &Label) -> bool {
+    let said = AttributeChange {
+        attributes: label.attributes.clone(),
+        access_acl: label.acl.clone(),
+        ..AttributeChange::default()
+    };
+    let held = AttributeEntry::of_stored(entry).to_label();
+    let is_default = |held: &AttributeChange| held.attributes == Attributes::of_mode(Some(0o644));
+    (held == said || is_default(&held) && label.is_empty())
+        && held.attributes.mode == entry.attributes.mode
+        && entry.extended.len() == usize::from(held.access_acl.is_some())
 }

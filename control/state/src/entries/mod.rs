@@ -47,11 +47,12 @@ mod ttls;
 pub(crate) use attributes::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX, AttributeEntry, Details};
 pub(crate) use cache_rules::Rule;
 pub use hard_links::HARD_LINKS_FORMAT;
-pub use labels::LabelledObject;
+pub use labels::{LabelledObject, is_said_by};
 pub use on_files::{Outgoing, SetOccasion, SetOnFile};
 pub(crate) use properties::PropertyEntry;
 pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord, Scope};
-pub use stamps::{Basis, CopiedFile, Stamp, Stamped};
+pub use citius_wire::{Basis, Stamp, Stamped};
+pub use stamps::CopiedFile;
 pub use stored::{BucketChange, Changed, StoredEntry, Unstored, join, split};
 pub use table::Entries;
 pub use ttls::TTLS_MAX;
@@ -61,11 +62,7 @@ use crate::changes::event::{FollowsNames, NamesChanged};
 use crate::changes::intents::Intent;
 use crate::command::Action;
 use crate::{Jobs, Mounts, Objects, Tree};
-use citius_wire::{FileKey, MountId, NamespacePath, StableId};
-
-/// How far an under-store's clock is assumed to run ahead of the cluster's at most. This also covers stores that round
-/// times up to whole seconds.
-const CLOCK_SKEW_MS_MAX: u64 = 2000;
+use citius_wire::{CLOCK_SKEW_MS_MAX, FileKey, MountId, NamespacePath, StableId};
 
 /// The metadata that the replicated state keeps for one path. Most entries use only one field, so the fields are boxed
 /// to save memory.
@@ -227,7 +224,7 @@ impl Entries {
     /// for other under-stores.
     pub(crate) fn is_private(&self, mount: MountId, store_path: &str) -> bool {
         self.is_bucket(mount)
-            && self.get(mount, store_path).and_then(StoredEntry::of).is_some_and(|entry| entry.is_private())
+            && self.get(mount, store_path).and_then(Entry::to_stored).is_some_and(|entry| entry.is_private())
     }
 
     /// Whether the replicated state has any metadata for a path, such as attributes, a pin or a TTL.

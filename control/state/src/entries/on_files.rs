@@ -19,12 +19,11 @@
 //! - Attributes are set on a file only when a user changes that file, so upgrading Citius changes no modes.
 
 use super::AttributeEntry;
-use super::attributes::lacks_rights;
-use crate::access::permissions::{ACL_NAMES, acl_in};
+use crate::access::permissions::acl_in;
 use crate::command::Reply;
 use crate::files::WrittenFile;
 use crate::{Entries, InFlight, Metadata, Modes, State};
-use citius_wire::{
+use citius_wire::{ACL_NAMES, lacks_rights, 
     Acl, AttributeChange, Attributes, EntryKind, MountId, NamespacePath, STICKY, SYMLINK_MODE, Time,
     USER_ATTRIBUTE_PREFIX,
 };

@@ -6,58 +6,15 @@
 //! the object. An index stores the stamp only of a path that has attributes; the masters keep the others.
 
 use super::AttributeEntry;
-use super::CLOCK_SKEW_MS_MAX;
 use crate::changes::intents::Intent;
 use crate::command::Action;
 use crate::{Entries, Metadata};
-use citius_wire::{Added, EntryKind, FileInfo, FileKey, MountId};
+use citius_wire::{Basis, FileKey, MountId, Stamp, Stamped};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The limit, per mount, for paths that have attributes or a recorded modification time (stamp). Further files get no
 /// stamp, and show the time that the bucket reports.
 const STAMPED_PATHS_MAX: usize = if cfg!(test) { 16 } else { 1 << 18 };
-
-/// The true modification time of a file or directory in a bucket, which itself knows only upload times. Times are in
-/// milliseconds since 1970.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Stamp {
-    /// When the file's content or the directory's entries last changed.
-    pub modified_ms: u64,
-    /// When this record was made. An object with a later time has been rewritten since, perhaps with the same content.
-    pub stamped_ms: u64,
-    /// The object version or directory to which the time applies.
-    pub subject: Stamped,
-    /// How the path's attributes relate to that version.
-    #[rkyv(with = Added<109>)]
-    pub basis: Basis,
-    /// Whether the version was a link or private when it got this stamp; see [`FileKey::of_blocks`].
-    #[rkyv(with = Added<110>)]
-    pub is_guarded: bool,
-}
-
-/// The source of a stamp.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Basis {
-    /// Citius has written the version with the attributes of its path.
-    #[default]
-    Write,
-    /// The attributes of the path agree with the label of the version.
-    Label,
-    /// A rename has kept the time of a version whose label is not known.
-    Rename,
-}
-
-/// Identifies the directory or object version to which a recorded modification time applies.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub enum Stamped {
-    /// A directory.
-    Directory,
-    /// The object with this version token.
-    Version(Vec<u8>),
-    /// An object that a rename created by copying. The token is that of the source object, because the copy's token is
-    /// not known.
-    CopyOf(Vec<u8>),
-}
 
 /// An object that a rename has copied.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -68,45 +25,6 @@ pub struct CopiedFile {
     pub source: (Vec<u8>, u64),
     /// The version token and the modification time of the copy.
     pub copy: (Vec<u8>, u64),
-}
-
-impl Stamp {
-    /// The token of the version to which it applies; `None` for a directory.
-    pub fn token(&self) -> Option<&[u8]> {
-        match &self.subject {
-            Stamped::Directory => None,
-            Stamped::Version(token) | Stamped::CopyOf(token) => Some(token),
-        }
-    }
-
-    pub(super) fn moved(&mut self, now_ms: u64) {
-        if let Stamped::Version(token) | Stamped::CopyOf(token) = &mut self.subject {
-            self.subject = Stamped::CopyOf(core::mem::take(token));
-            self.stamped_ms = now_ms;
-        }
-    }
-
-    /// Whether this recorded modification time still applies to the file version or directory in `info`.
-    pub(crate) fn describes(&self, store_path: &str, info: &FileInfo) -> bool {
-        match info.kind {
-            EntryKind::Directory => self.subject == Stamped::Directory,
-            EntryKind::File => self.describes_file(info.mount, store_path, info.version),
-        }
-    }
-
-    fn describes_file(&self, mount: MountId, store_path: &str, version: FileKey) -> bool {
-        match &self.subject {
-            Stamped::Directory => false,
-            Stamped::Version(token) => version == FileKey::of_version(mount, store_path, token),
-            Stamped::CopyOf(_) => true,
-        }
-    }
-
-    /// Whether an object was written before this record was made, allowing for clock skew. `stored_ms` is the
-    /// modification time that the store reports for the object.
-    pub(crate) fn covers(&self, stored_ms: u64) -> bool {
-        stored_ms <= self.stamped_ms.saturating_add(CLOCK_SKEW_MS_MAX)
-    }
 }
 
 impl Entries {

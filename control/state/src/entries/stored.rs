@@ -14,29 +14,13 @@
 //! - While an index cannot be read, only superusers can use its directory.
 //! - The attributes of a mount's root are stored in the root's own attribute object, under the empty name.
 
-use super::labels::narrow;
-use super::{AttributeEntry, CopiedFile, Entry, LabelledObject, Stamp};
-use crate::access::permissions::{ACCESS_ACL, ACL_NAMES};
+use super::{AttributeEntry, CopiedFile, Entry, LabelledObject};
 use crate::command::Reply;
 use crate::{Entries, Intent, Intents, Metadata, Overlay, State};
-use citius_wire::{Attributes, Failure, MountId, NamespacePath, Status, is_at_or_below};
-pub use citius_wire::{join, split};
+pub use citius_wire::{Changed, StoredEntry, join, split};
+use citius_wire::{Failure, MountId, NamespacePath, Status, is_at_or_below};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The metadata of one path, as a bucket stores it in the hidden attribute object of the parent directory.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-pub struct StoredEntry {
-    /// Owner, group, mode and the times that a user has set.
-    pub attributes: Attributes,
-    /// Limits the validity of the user-set modification time in `attributes`. If the object was written after this
-    /// moment, another program has rewritten it, and the user-set time no longer applies.
-    pub time_valid_until_ms: Option<u64>,
-    /// Extended attributes and ACLs, sorted by name.
-    pub extended: Vec<(String, Vec<u8>)>,
-    /// When the file's content or the directory's entries last changed. The bucket itself knows only upload times.
-    pub stamp: Option<Stamp>,
-}
 
 /// A change to the replicated state's cache of a bucket's file attributes. All return [`Reply::Done`].
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -66,22 +50,6 @@ pub enum BucketChange {
     Duplicated(String, String),
 }
 
-/// The kind of a change to a path's attributes, from least to most important. It decides how soon the change is written
-/// to the bucket, and how it is merged with another cluster's change.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Changed {
-    /// Only the automatically recorded modification time has changed. It is close to the object's own time, so writing
-    /// it to the bucket can wait.
-    Stamp,
-    /// A time that a user has set, an extended attribute, or the recorded version of a symbolic link has changed.
-    Details,
-    /// The owner, group, mode or ACLs have changed.
-    Rights,
-    /// The permissions have changed and now keep some user from reading. They must be stored before the content that
-    /// they protect.
-    Privacy,
-}
-
 /// The attribute changes in one directory that are not yet written to the bucket.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unstored {
@@ -103,18 +71,19 @@ pub(crate) struct Bucket {
     pub(super) unreadable: BTreeMap<String, String>,
 }
 
-impl StoredEntry {
-    pub(super) fn of(entry: &Entry) -> Option<Self> {
-        let of_attributes = entry.attributes.as_deref().map(AttributeEntry::to_stored).unwrap_or_default();
-        Some(Self { stamp: entry.stamp.as_deref().cloned(), ..of_attributes })
-            .filter(|stored| *stored != Self::default())
+impl Entry {
+    /// Returns the attributes and the stamp, in the form in which a bucket stores them.
+    pub(super) fn to_stored(&self) -> Option<StoredEntry> {
+        let of_attributes = self.attributes.as_deref().map(AttributeEntry::to_stored).unwrap_or_default();
+        Some(StoredEntry { stamp: self.stamp.as_deref().cloned(), ..of_attributes })
+            .filter(|stored| *stored != StoredEntry::default())
     }
 
     /// Returns what the index has to say about a path.
-    pub(super) fn indexed(entry: &Entry) -> Option<Self> {
-        let own = entry.attributes.as_deref().filter(|own| !own.is_from_label).map(AttributeEntry::to_stored);
-        let own = own.filter(Self::has_attributes).map(|own| Self { stamp: entry.stamp.as_deref().cloned(), ..own });
-        match entry.rival.as_deref() {
+    pub(super) fn indexed(&self) -> Option<StoredEntry> {
+        let own = self.attributes.as_deref().filter(|own| !own.is_from_label).map(AttributeEntry::to_stored);
+        let own = own.filter(StoredEntry::has_attributes).map(|own| StoredEntry { stamp: self.stamp.as_deref().cloned(), ..own });
+        match self.rival.as_deref() {
             Some(rival) if rival.is_private() || own.as_ref().is_none_or(|own| !own.is_private()) => {
                 Some(rival.clone())
             }
@@ -122,67 +91,6 @@ impl StoredEntry {
         }
     }
 
-    /// Whether it has more than automatic times.
-    pub fn has_attributes(&self) -> bool {
-        let Attributes { modified, accessed, .. } = self.attributes;
-        self.attributes.has_rights()
-            || modified.is_some_and(|time| !time.is_automatic)
-            || accessed.is_some()
-            || !self.extended.is_empty()
-    }
-
-    fn token(&self) -> Option<&[u8]> {
-        self.stamp.as_ref()?.token()
-    }
-
-    fn acl(&self) -> Option<&(String, Vec<u8>)> {
-        self.extended.iter().find(|(name, _)| name == ACCESS_ACL)
-    }
-
-    fn changed(before: Option<&Self>, after: Option<&Self>) -> Changed {
-        let before = before.cloned().unwrap_or_default();
-        let after = after.cloned().unwrap_or_default();
-        if after.clone().with_rights_of(&before) != after {
-            return if after.is_private() { Changed::Privacy } else { Changed::Rights };
-        }
-        let is_same = Self { stamp: None, ..before } == Self { stamp: None, ..after.clone() };
-        if is_same && !after.is_link() { Changed::Stamp } else { Changed::Details }
-    }
-
-    /// This entry with the owner, group, mode and ACLs of another.
-    #[must_use]
-    pub fn with_rights_of(mut self, other: &Self) -> Self {
-        let is_acl = |(name, _): &(String, Vec<u8>)| ACL_NAMES.contains(&name.as_str());
-        let Attributes { owner, group, mode, .. } = other.attributes.clone();
-        self.attributes = Attributes { owner, group, mode, ..self.attributes };
-        self.extended.retain(|extended| !is_acl(extended));
-        self.extended.extend(other.extended.iter().filter(|extended| is_acl(extended)).cloned());
-        self.extended.sort();
-        self
-    }
-
-    /// Merges this cluster's locally changed attributes with those that were read from the bucket (`stored`).
-    fn merged(self, changed: Changed, stored: Self) -> Self {
-        match changed {
-            Changed::Stamp => Self { stamp: self.stamp, ..stored },
-            Changed::Details => self.with_rights_of(&stored),
-            Changed::Rights | Changed::Privacy => self,
-        }
-    }
-
-    /// Merges the attributes of content that this cluster has written with those that the index has for other content.
-    /// The kind and the time stay, and so does whatever keeps a user out on either side.
-    fn merged_with_other_content(mut self, stored: &Self) -> Self {
-        if self.is_link() || stored.is_link() || !stored.attributes.has_rights() {
-            return self;
-        }
-        if !self.is_private() {
-            return self.with_rights_of(stored);
-        }
-        let has_same_acl = self.acl() == stored.acl();
-        narrow(&mut self.attributes, &stored.attributes, has_same_acl);
-        self
-    }
 }
 
 impl Unstored {
@@ -291,13 +199,13 @@ impl Entries {
     /// updated yet.
     pub fn has_unstored_removals(&self, mount: MountId, directory: &str) -> bool {
         let is_removed =
-            |name: &String| self.get(mount, &join(directory, name)).and_then(StoredEntry::indexed).is_none();
+            |name: &String| self.get(mount, &join(directory, name)).and_then(Entry::indexed).is_none();
         self.unstored(mount, directory).is_some_and(|unstored| unstored.names.keys().any(is_removed))
     }
 
     /// Gives a path the attributes of stored content that shows again. If the path is private now, it stays so.
     pub(crate) fn restore_entry(&mut self, mount: MountId, store_path: &str, old: StoredEntry) {
-        let now = self.get(mount, store_path).and_then(StoredEntry::of).unwrap_or_default();
+        let now = self.get(mount, store_path).and_then(Entry::to_stored).unwrap_or_default();
         let old = StoredEntry { extended: now.extended.clone(), ..old };
         let restored = if now.is_private() && !old.is_link() { old.with_rights_of(&now) } else { old };
         self.replace_entry(mount, store_path, &restored);
@@ -313,7 +221,7 @@ impl Entries {
     /// Gives the objects that a failed rename has copied the attributes of their sources.
     fn duplicate_entries(&mut self, mount: MountId, from: &str, to: &str) {
         let copy =
-            |(path, entry): (&str, &Entry)| Some((format!("{to}{}", &path[from.len()..]), StoredEntry::of(entry)?));
+            |(path, entry): (&str, &Entry)| Some((format!("{to}{}", &path[from.len()..]), entry.to_stored()?));
         for (path, entry) in self.tree(mount, from).filter_map(copy).collect::<Vec<_>>() {
             self.replace_entry(mount, &path, &StoredEntry { stamp: None, ..entry });
         }
@@ -330,7 +238,7 @@ impl Entries {
     /// Returns the attributes of a directory's children by name, in the form in which a bucket stores them.
     pub fn stored_entries(&self, mount: MountId, directory: &str) -> BTreeMap<String, StoredEntry> {
         let children = self.children(mount, directory);
-        children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), StoredEntry::indexed(entry)?))).collect()
+        children.filter_map(|(path, entry)| Some((split(path).1.to_owned(), entry.indexed()?))).collect()
     }
 
     /// Returns the names of a directory's children that have attributes from their labels alone.
@@ -355,7 +263,7 @@ impl Entries {
             let Intent { store_path: source, store_path_to: target, .. } = intent;
             let arriving = match split(target) {
                 (parent, name) if parent == directory => {
-                    let moved = self.get(mount, source).and_then(StoredEntry::indexed);
+                    let moved = self.get(mount, source).and_then(Entry::indexed);
                     moved.map(|entry| (name.to_owned(), entry)).into_iter().collect()
                 }
                 _ if is_at_or_below(directory, target) => {
@@ -374,7 +282,7 @@ impl Entries {
 
     /// Of the paths to which a rename would move the entries of indexes, returns the one with the longest directory.
     pub fn deepest_indexed_target(&self, mount: MountId, from: &str, to: &str) -> Option<String> {
-        let indexed = self.tree(mount, from).filter(|(_, entry)| StoredEntry::indexed(entry).is_some());
+        let indexed = self.tree(mount, from).filter(|(_, entry)| entry.indexed().is_some());
         let (deepest, _) = indexed.max_by_key(|(path, _)| split(path).0.len())?;
         Some(format!("{to}{}", &deepest[from.len()..]))
     }
@@ -382,7 +290,7 @@ impl Entries {
     /// Returns the directories into which a rename moves paths that some user may not read.
     pub fn directories_of_private_arrivals(&self, rename: &Intent) -> Vec<String> {
         let moved = self.tree(rename.mount, &rename.store_path);
-        let private = moved.filter(|(_, entry)| StoredEntry::indexed(entry).is_some_and(|entry| entry.is_private()));
+        let private = moved.filter(|(_, entry)| entry.indexed().is_some_and(|entry| entry.is_private()));
         let targets = private.map(|(path, _)| format!("{}{}", rename.store_path_to, &path[rename.store_path.len()..]));
         Vec::from_iter(targets.map(|path| split(&path).0.to_owned()).collect::<BTreeSet<_>>())
     }
@@ -403,7 +311,7 @@ impl Entries {
 impl Metadata<'_> {
     /// Returns the attributes of a path in the form in which a bucket stores them.
     pub(crate) fn stored_entry(self, path: &NamespacePath) -> Option<StoredEntry> {
-        StoredEntry::of(self.entry_at(path)?)
+        Entry::to_stored(self.entry_at(path)?)
     }
 
     /// Whether the cached attributes of a directory's children may be evicted. They are kept if any path below the
@@ -489,7 +397,7 @@ impl State {
     fn load_entry(&mut self, mount: MountId, store_path: &str, stored: Option<&StoredEntry>) {
         let (directory, name) = split(store_path);
         let changed = self.entries.unstored(mount, directory).and_then(|unstored| unstored.change_of(name));
-        let own = self.entries.get(mount, store_path).and_then(StoredEntry::of).unwrap_or_default();
+        let own = self.entries.get(mount, store_path).and_then(Entry::to_stored).unwrap_or_default();
         let path = self.mounts.path_in(mount, store_path);
         let is_pending = path.as_ref().is_some_and(|path| self.tree().file_at(path).is_some());
         let is_new = path.is_some_and(|path| {

@@ -227,7 +227,7 @@ impl Entries {
     /// Returns the entry in the form that an index stores, or `None` if there is nothing to store or the mount is not a
     /// bucket.
     pub(super) fn stored_at(&self, mount: MountId, path: &str) -> Option<StoredEntry> {
-        StoredEntry::indexed(self.buckets.get(&mount).and_then(|_| self.get(mount, path))?)
+        Entry::indexed(self.buckets.get(&mount).and_then(|_| self.get(mount, path))?)
     }
 
     /// Marks a path's attributes for writing to the bucket, if they are no longer as `before`.
@@ -242,7 +242,7 @@ impl Entries {
         self.buckets.entry(mount).or_insert_with(|| {
             let mut bucket = Bucket::default();
             for (path, entry) in self.by_mount.get(&mount).into_iter().flat_map(CowMap::iter) {
-                bucket.note(path, None, StoredEntry::indexed(entry).as_ref());
+                bucket.note(path, None, entry.indexed().as_ref());
             }
             bucket
         });
@@ -265,7 +265,7 @@ impl Entries {
     /// Adds the entry of a path that has none.
     pub(super) fn insert(&mut self, mount: MountId, path: String, entry: Entry) {
         if let Some(bucket) = self.buckets.get_mut(&mount) {
-            bucket.note(&path, None, StoredEntry::indexed(&entry).as_ref());
+            bucket.note(&path, None, entry.indexed().as_ref());
         }
         if !entry.is_empty() {
             self.add(mount, path, entry);
@@ -291,7 +291,7 @@ impl Entries {
             Extent::Tree => self.remove_tree(mount, top),
         };
         if let Some(bucket) = self.buckets.get_mut(&mount) {
-            taken.iter().for_each(|(path, entry)| bucket.note(path, StoredEntry::indexed(entry).as_ref(), None));
+            taken.iter().for_each(|(path, entry)| bucket.note(path, entry.indexed().as_ref(), None));
         }
         taken
     }

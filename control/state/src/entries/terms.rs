@@ -13,12 +13,11 @@
 //!   dropped. The later change wins.
 
 use super::PropertyEntry;
-use super::attributes::lacks_rights;
 use crate::command::Caller;
 use crate::files::WrittenFile;
 use crate::namespace::Namespace;
 use crate::{Files, Metadata, Objects, State, Tree};
-use citius_wire::{
+use citius_wire::{lacks_rights, 
     Attributes, Failure, FileKey, MountId, NamespacePath, StableId, Status, UploadName, UploadPhase, WriteTerms,
 };
 

@@ -1,8 +1,8 @@
 //! The rights of a directory that is made again for a pending file.
 
 use crate::Entries;
-use crate::access::permissions::{ACL_NAMES, acl_in};
-use citius_wire::{AttributeChange, MountId};
+use crate::access::permissions::acl_in;
+use citius_wire::{ACL_NAMES, AttributeChange, MountId};
 
 /// The mode of a directory whose own is not known any more.
 const CLOSED_MODE: u32 = 0o700;

@@ -8,10 +8,9 @@
 
 use super::ScratchState;
 use super::recency::UseNumber;
-use crate::access::permissions::ACL_NAMES;
 use crate::entries::AttributeEntry;
 use crate::{AbortReason, CatalogChange, Catalogs, Effect, Intent, Mount, MountOptions, Mounts, State};
-use citius_wire::{Attributes, MountId, SCRATCH_URI};
+use citius_wire::{ACL_NAMES, Attributes, MountId, SCRATCH_URI};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 use std::collections::BTreeMap;
 
