@@ -27,7 +27,6 @@
 //! | `log` | gives a service its state: the replicated one, or the snapshot of a standby |
 //! | `state_machine` | decodes commands and applies them to the state |
 //! | `failure`, `fault`, `join` | errors as wire types; crash points for tests; a bounded join of futures |
-//! | `bounded` | an LRU table with its size limit in its type |
 //! | `schedule` | background tasks: lease and heartbeat expiry, recovery, garbage collection |
 //! | `audit` | the audit log |
 //! | `rpc` | the server of the metadata RPC |
@@ -39,7 +38,6 @@
 
 mod access;
 mod audit;
-mod bounded;
 mod callers;
 mod changes;
 mod cluster;

@@ -13,7 +13,8 @@ use crate::flusher::Flusher;
 use crate::jobs::Jobs;
 use crate::leader::{Addresses, Leader};
 use crate::mounts::Mounts;
-use crate::namespace::{DirectoryTimes, Reader, Resolver};
+use crate::namespace::{Reader, Resolver};
+use crate::view::DirectoryTimes;
 use crate::writes::Writes;
 
 /// The parts of the service, shared by the RPC server, the HTTP server and the background tasks.

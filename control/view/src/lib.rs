@@ -16,12 +16,19 @@
 //! | `stale` | answers while a store is away |
 //! | `changes` | follows the changes that the master makes |
 //! | `planner/` | lists trees and directories ahead of their readers |
+//! | `labels`, `indexes/` | reads the attributes that buckets keep with objects, and for directories |
+//! | `directory_times` | times for the directories that have none |
+//! | `bounded` | an LRU table with its size limit in its type |
 //! | `store_wait` | how long a request has waited for under-stores |
 
+mod bounded;
 mod cache;
 mod changes;
+mod directory_times;
 mod found;
+mod indexes;
 mod interval;
+mod labels;
 mod listing;
 mod lookup;
 mod neighbours;
@@ -36,9 +43,13 @@ use std::sync::{Arc, Weak};
 use citius_wire::NamespacePath;
 use tokio::runtime::Handle;
 
+pub use bounded::BoundedLru;
 pub use cache::{BYTES_PER_NAME, CACHE_BYTES_DEFAULT, CacheFigures, ListedPage, ListingStamp, MetadataCache};
+pub use directory_times::DirectoryTimes;
 pub use found::{Found, FoundFile};
+pub use indexes::{IndexEntries, Indexes, Known, Loaded, OPTIONAL_TIMEOUT, SeenFile};
 pub use interval::SyncInterval;
+pub use labels::Labels;
 pub use listing::StoreListing;
 pub use lookup::{Habits, Likely};
 pub use source::{Source, failure_of_store};
@@ -54,6 +65,9 @@ pub trait Host: Send + Sync {
     /// The store that a path lies in now, or `None` if the host has ended.
     fn source_of(&self, path: &NamespacePath) -> Option<Arc<Source>>;
 
+    /// The stores of all mounts.
+    fn sources(&self) -> Vec<Arc<Source>>;
+
     /// Makes clients drop what they have cached at, above and below a path, because it has turned out to be outdated.
     async fn recall(&self, path: &NamespacePath);
 
@@ -65,6 +79,9 @@ pub trait Host: Send + Sync {
 pub struct View {
     /// The answers that need no request.
     pub cache: MetadataCache,
+    /// Where objects are likely to have labels.
+    pub labels: Labels,
+    indexes: indexes::AllIndexes,
     host: Box<dyn Host>,
     planner: planner::Planner,
     running_listings: neighbours::RunningListings,
@@ -78,6 +95,8 @@ impl View {
     pub fn new(host: impl Host + 'static, runtime: Handle, bytes_max: usize) -> Arc<Self> {
         Arc::new_cyclic(|weak| Self {
             cache: MetadataCache::new(bytes_max),
+            labels: Labels::default(),
+            indexes: indexes::AllIndexes::default(),
             host: Box::new(host),
             planner: planner::Planner::new(bytes_max),
             running_listings: neighbours::RunningListings::default(),

@@ -209,6 +209,11 @@ impl Stamp {
         }
     }
 
+    /// Whether the attributes of its path have taken a label of the content with this token into account.
+    pub fn has_label_of(&self, token: &[u8]) -> bool {
+        self.token() == Some(token) && self.basis != Basis::Rename
+    }
+
     /// Follows a rename that copies the object.
     pub fn moved(&mut self, now_ms: u64) {
         if let Stamped::Version(token) | Stamped::CopyOf(token) = &mut self.subject {

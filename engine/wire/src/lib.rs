@@ -173,7 +173,10 @@ pub use ids::{
     BlockId, ClientId, ClusterId, Epoch, FileKey, Handle, HoldId, Incarnation, JobId, LineageId, MountId, Place,
     Serial, StableId, UploadId, WorkerId, stable_hash,
 };
-pub use index_entry::{ACCESS_ACL, ACL_NAMES, Basis, CLOCK_SKEW_MS_MAX, Changed, DEFAULT_ACL, RESERVED_ATTRIBUTE_PREFIX, Stamp, Stamped, StoredEntry, lacks_rights, narrow};
+pub use index_entry::{
+    ACCESS_ACL, ACL_NAMES, Basis, CLOCK_SKEW_MS_MAX, Changed, DEFAULT_ACL, RESERVED_ATTRIBUTE_PREFIX, Stamp, Stamped,
+    StoredEntry, lacks_rights, narrow,
+};
 pub use indexes::{INDEXES_LISTED_MAX, IndexAction, IndexInfo, IndexOutcome};
 pub use interfaces::{Interface, InterfaceTraffic};
 pub use jobs::{

@@ -15,7 +15,6 @@ use super::Access;
 use super::hidden_directories::PathUse;
 use crate::callers::{Parts, Principal, Viewer, denied};
 use crate::leader::OpenWrite;
-use crate::namespace::labels::Ask;
 use crate::namespace::real_links::LastName;
 use crate::state::{Action, Change, Mount, Overlay, Rights, State, split};
 use crate::stored_attributes::Use;
@@ -125,7 +124,7 @@ impl Access {
             return Ok(());
         }
         let resolved = self.resolver.resolve(path, self.leader.now_ms()).await?;
-        self.resolver.learn_label(&resolved, path, Ask::IfUnknown).await
+        self.resolver.require_label(&resolved, path).await
     }
 
     /// Rechecks the caller's token and permissions after an operation may have waited. The user may have lost a right

@@ -1,10 +1,9 @@
 //! Prepares changes of owner, mode, times and extended attributes.
 
-use citius_wire::{RESERVED_ATTRIBUTE_PREFIX, Attributes, EntryKind, ExtendedChange, Failure, NamespacePath, Status};
+use citius_wire::{Attributes, EntryKind, ExtendedChange, Failure, NamespacePath, RESERVED_ATTRIBUTE_PREFIX, Status};
 
 use super::Settings;
 use crate::callers::Principal;
-use crate::namespace::labels::Ask;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
 use crate::state::Change;
 use crate::view::Reliance;
@@ -24,7 +23,7 @@ impl Settings {
         // the path exists.
         let reliance = if attributes.modified.is_some() { reliance } else { reliance.for_directory() };
         let resolved = self.resolver.resolve_existing_or_written(path, reliance).await?;
-        self.resolver.learn_label(&resolved, path, Ask::IfLikely).await?;
+        self.resolver.learn_label(&resolved, path).await?;
         let is_default = |mode| principal.is_posix_mount() && self.shown_default_mode(&resolved, path) == Some(mode);
         let mut attributes = Box::new(attributes.clone());
         if attributes.mode.take_if(|mode| is_default(*mode)).is_some() && attributes.is_empty() {

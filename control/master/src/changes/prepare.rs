@@ -19,7 +19,8 @@ use crate::failure;
 use crate::namespace::batch_cache::{BatchCache, Directory};
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found};
 use crate::state::{Action, Change, Overlay, PendingChange, PriorVersions, State};
-use crate::stored_attributes::{SeenFile, Use};
+use crate::stored_attributes::Use;
+use crate::view::SeenFile;
 use crate::view::{FoundFile, Likely, Reliance};
 
 impl Intents {

@@ -8,8 +8,8 @@ use citius_wire::{
     WORKERS_MAX, is_at_or_below,
 };
 
-use crate::bounded::BoundedLru;
 use crate::callers::{Principal, Viewer};
+use crate::view::BoundedLru;
 
 /// How long the report of an S3 endpoint or a POSIX mount stays valid. After that, its URLs, its disk usage and its
 /// stuck queues are no longer shown.

@@ -5,8 +5,8 @@ use citius_wire::{Failure, NamespacePath, SUCCESS_MARKER, Status};
 use parking_lot::Mutex;
 
 use super::Flusher;
-use crate::bounded::BoundedLru;
 use crate::state::{Action, Caller, Change, ExchangeChange, Presence, Upload};
+use crate::view::BoundedLru;
 
 /// The maximum number of waiting `_SUCCESS` writes whose start time is remembered. Such a write waits only for files
 /// that were closed before it started. If its start time is forgotten, it waits for later files too.

@@ -10,12 +10,12 @@ use citius_wire::{Failure, FileKey, NamespacePath};
 use parking_lot::Mutex;
 
 use super::Flusher;
-use crate::bounded::BoundedLru;
 use crate::changes::on_files::keep_settable;
 use crate::failure;
 use crate::namespace::waits::Turn;
 use crate::state::Change;
 use crate::stores::table::Mounted;
+use crate::view::BoundedLru;
 
 /// Limit for the directories whose modes are remembered.
 const DIRECTORIES_MAX: usize = 1 << 16;

@@ -7,7 +7,7 @@ use futures::TryStreamExt;
 use super::Mounts;
 use crate::failure;
 use crate::join::join_bounded;
-use crate::namespace::labels::{Ask, LABELS_AT_ONCE_MAX};
+use crate::namespace::labels::LABELS_AT_ONCE_MAX;
 use crate::state::{is_said_by, join};
 use crate::stores::table::Mounted;
 use crate::view::{Found, FoundFile};
@@ -71,7 +71,7 @@ impl Mounts {
             };
             for files in Vec::from_iter(page.entries.iter().filter_map(file)).chunks(LABELS_AT_ONCE_MAX) {
                 let files = Vec::from_iter(files.iter().map(|(store_path, file)| (store_path.as_str(), file)));
-                self.resolver.learn_labels(&mounted, &files, Ask::IfUnknown).await?;
+                self.resolver.require_labels(&mounted, &files).await?;
             }
         }
         self.resolver.stored.rewrite_index(path).await

@@ -10,7 +10,6 @@
 use citius_wire::{Failure, Label, NamespacePath, Operation, SYMLINK_MODE, Status, WriteTerms};
 
 use super::Resolver;
-use super::labels::Ask;
 use super::real_links::LastName;
 use super::resolve::{PathEntry, ResolvedPath};
 use crate::callers::Principal;
@@ -128,7 +127,7 @@ impl Resolver {
     }
 
     async fn is_link_file(&self, resolved: &ResolvedPath, path: &NamespacePath) -> Result<bool, Failure> {
-        self.learn_label(resolved, path, Ask::IfLikely).await?;
+        self.learn_label(resolved, path).await?;
         Ok(matches!(resolved.entry, PathEntry::MemoryFile(_) | PathEntry::StoredFile(_))
             && self.leader.state(|state| state.entries().is_link(resolved.mounted.id, resolved.store_path(path))))
     }

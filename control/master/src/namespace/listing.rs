@@ -94,7 +94,7 @@ impl Reader {
         })?;
         let mounted = self.leader.stores.find(mount)?;
         if links == Links::Seen && !list.is_ahead {
-            self.resolver.note_shown(&mounted, mounted.relative(&path));
+            self.resolver.view.note_shown(&mounted, mounted.relative(&path));
         }
         let mut state_cursor = StateCursor { chunk: VecDeque::new(), after: list.after.clone(), is_finished: false };
         self.refill_from_state(&path, &mut state_cursor);

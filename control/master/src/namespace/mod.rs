@@ -24,14 +24,12 @@
 //! | `attributes` | adds owner, mode and times to the replies of stats, opens and listings |
 //! | `labels` | learns what objects say about themselves, and when that is worth a request |
 //! | `object_metadata` | the content type, user metadata and tags of an object |
-//! | `directory_times` | supplies modification times for directories that have none in their under-store |
 //! | `renamed` | keeps the cached blocks and the open readers of renamed files |
 //! | `outputs`, `inputs` | notice the readers of lineage outputs, and changes of their inputs |
 
 pub(crate) mod assumptions;
 mod attributes;
 pub(crate) mod batch_cache;
-mod directory_times;
 mod earlier_reads;
 mod inputs;
 pub(crate) mod labels;
@@ -58,8 +56,7 @@ use std::sync::{Arc, Weak};
 use crate::leader::Leader;
 use crate::path_locks::PathLocks;
 use crate::stored_attributes::StoredAttributes;
-use crate::view::View;
-pub(crate) use directory_times::DirectoryTimes;
+use crate::view::{DirectoryTimes, View};
 use outputs::LineageDemand;
 use pending_intents::PendingIntents;
 use renamed::RenamedFiles;
@@ -74,7 +71,6 @@ pub(crate) struct Resolver {
     pub(crate) view: Arc<View>,
     pub(crate) stored: Arc<StoredAttributes>,
     pub(crate) directory_times: Arc<DirectoryTimes>,
-    labels: labels::Labels,
     pub(crate) locks: PathLocks,
     lock_waits: LockWaits,
     pub(crate) running_intents: RunningIntents,
@@ -83,13 +79,13 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     pub(crate) fn new(leader: &Arc<Leader>, directory_times: &Arc<DirectoryTimes>) -> Arc<Self> {
+        let view = view_host::new_view(leader, directory_times);
         Arc::new_cyclic(|weak| Self {
             leader: Arc::clone(leader),
             weak: Weak::clone(weak),
-            view: view_host::new_view(leader, directory_times),
-            stored: StoredAttributes::new(leader),
+            stored: StoredAttributes::new(leader, &view),
+            view,
             directory_times: Arc::clone(directory_times),
-            labels: labels::Labels::default(),
             locks: PathLocks::default(),
             lock_waits: LockWaits::default(),
             running_intents: RunningIntents::default(),

@@ -14,7 +14,7 @@ use citius_wire::{
 };
 
 use super::Reader;
-use super::labels::{Ask, LabelCheck};
+use super::labels::LabelCheck;
 use super::last_directory::LastDirectory;
 use super::link_files::may_be_behind_link;
 use super::renamed::Blocks;
@@ -167,7 +167,7 @@ impl Reader {
     pub(crate) async fn stat(&self, principal: &Principal, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         let resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
-        self.resolver.learn_label_for(Links::of(principal), &resolved, &path, Ask::IfLikely).await?;
+        self.resolver.learn_label_for(Links::of(principal), &resolved, &path).await?;
         Ok(Outcome::Info(self.resolved_info(&resolved, &path, Links::of(principal))?))
     }
 
@@ -187,9 +187,10 @@ impl Reader {
             let found = self.resolver.stat_uncached(&resolved.mounted, &path).await?;
             resolved = ResolvedPath::current(resolved.mounted, found.into());
         }
-        let ask =
-            if is_empty_object(&resolved) && !principal.is_s3_endpoint() { Ask::IfUnknown } else { Ask::IfLikely };
-        self.resolver.learn_label_for(Links::of(principal), &resolved, &path, ask).await?;
+        if is_empty_object(&resolved) && !principal.is_s3_endpoint() {
+            self.resolver.require_label(&resolved, &path).await?;
+        }
+        self.resolver.learn_label_for(Links::of(principal), &resolved, &path).await?;
         if stale.is_some() {
             Box::pin(self.resolver.check_label_is_known(&resolved, &path)).await?;
         }

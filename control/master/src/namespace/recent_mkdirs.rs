@@ -3,7 +3,7 @@
 use citius_wire::NamespacePath;
 use parking_lot::Mutex;
 
-use crate::bounded::BoundedLru;
+use crate::view::BoundedLru;
 
 const RECENT_MKDIRS_MAX: usize = 4096;
 /// How long after its start the creation of a directory is assumed to be still in progress.

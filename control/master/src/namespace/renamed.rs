@@ -18,10 +18,10 @@ use parking_lot::{Mutex, RwLock};
 
 use super::Reader;
 use super::resolve::not_found;
-use crate::bounded::BoundedLru;
 use crate::callers::Links;
 use crate::state::{Intent, State, WriteOutcome, WrittenFile};
 use crate::stores::table::Mounted;
+use crate::view::BoundedLru;
 use crate::view::{Found, FoundFile};
 
 /// The maximum number of renamed files that keep their cached blocks. The table takes about 25 MB at the limit.

@@ -18,7 +18,6 @@ use citius_wire::{Failure, FileKey, MountId, NamespacePath, OwnAttributes, Statu
 
 use super::Resolver;
 use super::batch_cache::{BatchCache, Directory};
-use super::labels::Ask;
 use super::reading::ReadTerms;
 use crate::callers::{Links, Principal};
 use crate::leader::Leader;
@@ -386,7 +385,7 @@ impl Resolver {
     ) -> Result<Found, Failure> {
         let found = self.view.stat(&mounted.source, path, likely).await?;
         if let Some(file) = found.file().filter(|_| mounted.is_remote()) {
-            Box::pin(self.learn_labels(mounted, &[(mounted.relative(path), file)], Ask::IfLikely)).await?;
+            Box::pin(self.learn_labels(mounted, &[(mounted.relative(path), file)])).await?;
         }
         Ok(found)
     }

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use citius_wire::NamespacePath;
 
-use super::DirectoryTimes;
 use crate::leader::Leader;
 use crate::state::{Overlay, State, join};
-use crate::view::{Found, Host, Source, View};
+use crate::view::{DirectoryTimes, Found, Host, Source, View};
 
 struct ViewHost {
     leader: Arc<Leader>,
@@ -28,6 +27,10 @@ impl Host for ViewHost {
     fn source_of(&self, path: &NamespacePath) -> Option<Arc<Source>> {
         let mounted = self.leader.find_mount(path).ok().filter(|_| !self.leader.has_ended())?;
         Some(Arc::clone(&mounted.source))
+    }
+
+    fn sources(&self) -> Vec<Arc<Source>> {
+        self.leader.stores.all().iter().map(|mounted| Arc::clone(&mounted.source)).collect()
     }
 
     async fn recall(&self, path: &NamespacePath) {

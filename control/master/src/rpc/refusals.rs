@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::bounded::BoundedLru;
+use crate::view::BoundedLru;
 
 /// How many invalid tokens from one IP address are refused without delay. Each further refusal is delayed by [`DELAY`],
 /// until the address has sent no invalid token for [`QUIET_INTERVAL`].

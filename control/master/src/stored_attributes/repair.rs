@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use citius_wire::{Attributes, Failure, INDEXES_LISTED_MAX, NamespacePath, Status, is_at_or_below};
 
-use super::format::Entries;
-use super::known::Loaded;
 use super::{MountedBucket, StoredAttributes};
 use crate::state::{BucketChange, StoredEntry, join};
+use crate::view::{IndexEntries, Loaded};
 
 /// The mode that the root of a mount gets in place of the unreadable rights of an outer prefix.
 const CLOSED_MODE: u32 = 0o700;
@@ -18,12 +17,10 @@ impl StoredAttributes {
         let (bucket, top) = self.locate_bucket(path).await?;
         // Best effort: an index that cannot be written is reported by `citius cluster`.
         drop(self.store_all(path, |unstored| unstored.last_urgent > 0).await);
-        bucket.list_afresh().await?;
+        bucket.indexes.list_afresh().await?;
         bucket.load("").await?;
         let pages_max = INDEXES_LISTED_MAX / citius_understore::PAGE_ENTRIES_MAX;
-        let listing = bucket.store()?.list_attributes(&bucket.store_path(&top)?, pages_max).await;
-        let listing = listing.map_err(|error| bucket.failure("looking at", &top, &error))?;
-        let mut directories: BTreeSet<_> = listing.directories.iter().map(|(at, _)| at.to_string()).collect();
+        let mut directories = bucket.indexes.list_tree(&top, pages_max).await?;
         self.leader.state(|state| {
             let unreadable = state.entries().unreadable_indexes(bucket.mounted.id).map(|(directory, _)| directory);
             directories.extend(unreadable.filter(|at| top.is_empty() || is_at_or_below(at, &top)).cloned());
@@ -33,18 +30,14 @@ impl StoredAttributes {
     }
 
     /// Returns the size and the entries of a directory's index, as the bucket has it now.
-    pub(crate) async fn read_index(&self, path: &NamespacePath) -> Result<(u64, Entries), Failure> {
+    pub(crate) async fn read_index(&self, path: &NamespacePath) -> Result<(u64, IndexEntries), Failure> {
         let (bucket, directory) = self.locate_bucket(path).await?;
-        let _turn = bucket.take_turn(&directory).await;
+        let _turn = bucket.indexes.take_turn(&directory).await;
         bucket.read(&directory, None).await?;
         if let Some(reason) = bucket.fault_of(&directory) {
             return Err(Failure::new(Status::Corrupt, reason));
         }
-        let object = bucket.store()?.read_attributes(&bucket.store_path(&directory)?, None).await;
-        let Some(object) = object.map_err(|error| bucket.failure("looking at", &directory, &error))? else {
-            return Ok(Default::default());
-        };
-        Ok((object.content.len() as u64, bucket.decode(&directory, &object.content)?.0))
+        bucket.indexes.inspect(&directory).await
     }
 
     /// Writes a directory's index with all that the masters know, including what labels have said. An unreadable index
@@ -52,7 +45,7 @@ impl StoredAttributes {
     pub(crate) async fn rewrite_index(&self, path: &NamespacePath) -> Result<(), Failure> {
         let (bucket, directory) = self.locate_bucket(path).await?;
         let mount = bucket.mounted.id;
-        let turn = bucket.take_turn(&directory).await;
+        let turn = bucket.indexes.take_turn(&directory).await;
         let loaded = bucket.read(&directory, None).await?;
         let has_fault = bucket.fault_of(&directory).is_some();
         let labelled = self.leader.state(|state| state.entries().labelled_names(mount, &directory));
@@ -63,9 +56,10 @@ impl StoredAttributes {
         if has_fault && directory.is_empty() {
             bucket.close_root_without_mode().await?;
         }
-        let version = if loaded.is_unreadable { bucket.version_of_index(&directory).await? } else { loaded.version };
+        let version =
+            if loaded.is_unreadable { bucket.indexes.version_of_index(&directory).await? } else { loaded.version };
         let base = Loaded { version, is_unreadable: false, ..loaded };
-        bucket.state.known.lock().set_loaded(&directory, base, self.leader.now_ms());
+        bucket.indexes.known().set_loaded(&directory, base, self.leader.now_ms());
         let written = bucket.write(&directory, turn).await?;
         bucket.log_stored(&directory, Some(written)).await?;
         bucket.log([BucketChange::Unreadable(directory, None)]).await
@@ -77,8 +71,7 @@ impl StoredAttributes {
         if directory.is_empty() {
             return Ok(());
         }
-        let mode = bucket.store()?.mode_of_marker(&bucket.store_path(&directory)?).await;
-        let mode = mode.map_err(|error| bucket.failure("looking at", &directory, &error))?;
+        let mode = bucket.indexes.mode_of_marker(&directory).await?;
         let Some(mode) = mode.filter(|mode| mode & 0o005 != 0o005) else { return Ok(()) };
         let closed =
             StoredEntry { attributes: Attributes::of_mode(Some(mode & CLOSED_MODE)), ..StoredEntry::default() };
@@ -89,18 +82,10 @@ impl StoredAttributes {
     /// it again.
     pub(crate) async fn remove_index(&self, path: &NamespacePath) -> Result<(), Failure> {
         let (bucket, directory) = self.locate_bucket(path).await?;
-        let _turn = bucket.take_turn(&directory).await;
-        if let Some(version) = bucket.version_of_index(&directory).await? {
-            let at = bucket.store_path(&directory)?;
-            let deleted = self.leader.fence().run(bucket.store()?.delete_attributes(&at, &version)).await;
-            let deleted = deleted.ok_or_else(|| Failure::new(Status::NotLeader, "this master no longer leads"))?;
-            deleted.map_err(|error| bucket.failure("removing", &directory, &error))?;
-        }
-        let now_ms = self.leader.now_ms();
-        bucket.state.known.lock().set_written(&directory, now_ms);
-        bucket.state.known.lock().set_loaded(&directory, Loaded { at_ms: now_ms + 1, ..Loaded::default() }, now_ms);
+        let _turn = bucket.indexes.take_turn(&directory).await;
+        bucket.indexes.remove(&directory, self.leader.fence()).await?;
         let in_log = self.leader.state(|state| state.entries().stored_entries(bucket.mounted.id, &directory));
-        let dropped = super::loading::changes_to_load(&directory, in_log, Entries::new(), &BTreeSet::new());
+        let dropped = super::loading::changes_to_load(&directory, in_log, IndexEntries::new(), &BTreeSet::new());
         let forgotten = [BucketChange::Stored(directory.clone(), u64::MAX), BucketChange::Unreadable(directory, None)];
         bucket.log(forgotten.into_iter().chain(dropped)).await
     }
@@ -113,12 +98,6 @@ impl StoredAttributes {
 }
 
 impl MountedBucket {
-    /// Finds the version of an index without reading it.
-    async fn version_of_index(&self, directory: &str) -> Result<Option<citius_understore::VersionToken>, Failure> {
-        let found = self.store()?.find_attributes(&self.store_path(directory)?).await;
-        found.map_err(|error| self.failure("looking at", directory, &error))
-    }
-
     /// The rights of the root are lost with its index, and all other paths inherit from them. In a cluster with users,
     /// the root is therefore closed until an administrator opens it.
     async fn close_root_without_mode(&self) -> Result<(), Failure> {

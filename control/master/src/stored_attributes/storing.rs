@@ -3,16 +3,14 @@
 //! Each write is conditional on the version that it replaces, so a delayed request cannot overwrite newer data. If
 //! another cluster has written meanwhile, its entries are merged into the replicated state and the write is retried.
 
-use citius_understore::{ATTRIBUTES_TREE, Bucket, Error as StoreError, StorePath, VersionToken};
 use citius_wire::{Failure, MountId, NamespacePath, Status, shell_operand};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
-use super::format::{self, Entries, UnknownFields};
-use super::known::Loaded;
-use super::{CONCURRENT_MAX, MountedBucket, OPTIONAL_TIMEOUT, StoredAttributes};
+use super::{CONCURRENT_MAX, MountedBucket, StoredAttributes};
 use crate::join::join_bounded;
-use crate::state::{Action, BucketChange, Changed, Intent, State, StoredEntry, Unstored, split};
+use crate::state::{Action, BucketChange, Changed, Intent, State, Unstored, split};
+use crate::view::OPTIONAL_TIMEOUT;
 
 /// The maximum number of attempts to write a directory's attributes to the bucket, if other clusters keep changing
 /// them.
@@ -38,8 +36,7 @@ impl StoredAttributes {
         let ends = store_path.match_indices('/').map(|(slash, _)| slash).chain([0]);
         // An unreadable index closes its directory to the users of all clusters. It stops no cluster without users.
         let has_users = self.leader.state(|state| state.users().has_added());
-        let is_closed =
-            |at: &str| !has_users && bucket.state.known.lock().loaded(at).is_some_and(|at| at.is_unreadable);
+        let is_closed = |at: &str| !has_users && bucket.indexes.known().loaded(at).is_some_and(|at| at.is_unreadable);
         let above = ends.map(|end| split(&store_path[..end])).filter(|(directory, _)| !is_closed(directory));
         for (directory, name) in above.collect::<Vec<_>>() {
             bucket.store_if(directory, |unstored| unstored.last_of_private(name).is_some()).await?;
@@ -48,7 +45,7 @@ impl StoredAttributes {
         if is_labelled || is_closed(directory) {
             return Ok(());
         }
-        let is_due = |change| !bucket.state.known.lock().is_stored(directory, change);
+        let is_due = |change| !bucket.indexes.known().is_stored(directory, change);
         bucket.write_if(directory, |unstored| unstored.last_of_private(name).is_some_and(is_due)).await.map(drop)
     }
 
@@ -63,7 +60,7 @@ impl StoredAttributes {
         self.protect(&to, true).await?;
         let directories = self.leader.state(|state| state.entries().directories_of_private_arrivals(intent));
         let store = async |i: usize| {
-            let turn = bucket.take_turn(&directories[i]).await;
+            let turn = bucket.indexes.take_turn(&directories[i]).await;
             let written = bucket.write(&directories[i], turn).await?;
             bucket.log_stored(&directories[i], Some(written)).await
         };
@@ -80,7 +77,7 @@ impl StoredAttributes {
         let Some((bucket, top)) = self.locate_writable(top).await? else { return Ok(()) };
         let indexed = bucket.indexed_directories(&top);
         // A bucket that cannot be listed may be gone for good. That must not prevent the removal of its mount.
-        if !indexed.is_empty() && matches!(timeout(OPTIONAL_TIMEOUT, bucket.list_afresh()).await, Ok(Ok(()))) {
+        if !indexed.is_empty() && matches!(timeout(OPTIONAL_TIMEOUT, bucket.indexes.list_afresh()).await, Ok(Ok(()))) {
             bucket.restore_vanished(&indexed).await?;
         }
         let directories: Vec<String> = self.leader.state(|state| {
@@ -132,7 +129,7 @@ impl MountedBucket {
         if !is_due() {
             return Ok(None);
         }
-        let turn = self.take_turn(directory).await;
+        let turn = self.indexes.take_turn(directory).await;
         if is_due() { self.write(directory, turn).await.map(Some) } else { Ok(None) }
     }
 
@@ -144,8 +141,8 @@ impl MountedBucket {
     /// Writes the attribute object of a directory.
     pub(super) async fn write(&self, directory: &str, turn: OwnedMutexGuard<()>) -> Result<Written, Failure> {
         let mount = self.mounted.id;
-        self.list_if_stale().await?;
-        let mut loaded = self.state.known.lock().base_of_write(directory);
+        self.indexes.list_if_stale().await?;
+        let mut loaded = self.indexes.known().base_of_write(directory);
         for _ in 0..ATTEMPTS_MAX {
             let base = match loaded.take() {
                 Some(loaded) => loaded,
@@ -166,67 +163,12 @@ impl MountedBucket {
                 )
             };
             let (mut entries, last_change) = self.leader.state(read);
-            let root = root_to_store(directory, entries.remove(""), &base);
-            entries.extend(root.clone().map(|root| (String::new(), root)));
-            let store_path = self.store_path(directory)?;
-            let mut unknown = UnknownFields::clone(&base.unknown);
-            unknown.retain_for(&entries);
-            let request = replace(self.store()?, &store_path, &entries, &unknown, base.version.as_ref());
-            let written = self.leader.fence().run(request).await;
-            let written = written.ok_or_else(|| Failure::new(Status::NotLeader, "this master no longer leads"))?;
-            let now_ms = self.leader.now_ms();
-            self.state.known.lock().set_written(directory, now_ms);
-            match written {
-                Ok(version) => {
-                    let loaded = Loaded { version, root, unknown: unknown.into(), at_ms: now_ms + 1, ..base };
-                    self.state.known.lock().set_loaded(directory, loaded.clone(), now_ms);
-                    self.state.known.lock().set_stored(directory, last_change.unwrap_or(0));
-                    self.tell_overlapping_mounts();
-                    self.note_readable(directory, &loaded).await?;
-                    return Ok(Written { entry_count: entries.len(), last_change, _turn: turn });
-                }
-                Err(StoreError::Conflict { .. } | StoreError::AlreadyExists { .. }) => {}
-                Err(error @ StoreError::PermissionDenied { .. }) => {
-                    let failure = self.failure("storing", directory, &error);
-                    let hint = format!(
-                        "let the mount's keys write {ATTRIBUTES_TREE}/, or give it the option attributes=masters"
-                    );
-                    return Err(Failure { message: format!("{}; {hint}", failure.message), ..failure });
-                }
-                Err(error) => return Err(self.failure("storing", directory, &error)),
+            if let Some(loaded) = self.indexes.replace(directory, &mut entries, base, self.leader.fence()).await? {
+                self.indexes.known().set_stored(directory, last_change.unwrap_or(0));
+                self.note_readable(directory, &loaded).await?;
+                return Ok(Written { entry_count: entries.len(), last_change, _turn: turn });
             }
         }
         Err(Failure::new(Status::Busy, "other clusters keep changing the attributes of this directory: try again"))
-    }
-}
-
-/// Returns the attributes of `directory` itself, to be written into the object that holds its children's attributes.
-///
-/// Only the root of a mount stores its own attributes there. For any other directory, the value already in the object
-/// is kept. Permissions that the root inherits from a directory above it in the bucket are left out, so that later
-/// changes to that directory still apply.
-fn root_to_store(directory: &str, in_log: Option<StoredEntry>, base: &Loaded) -> Option<StoredEntry> {
-    match (in_log, base.inherited()) {
-        _ if !directory.is_empty() => base.root.clone(),
-        (Some(root), Some(above)) if root.clone().with_rights_of(above) == root => {
-            Some(root.with_rights_of(&base.root.clone().unwrap_or_default()))
-                .filter(|own| *own != StoredEntry::default())
-        }
-        (root, _) => root,
-    }
-}
-
-/// Writes an attribute object and returns its new version, or deletes the object if it has no entries.
-async fn replace(
-    store: &dyn Bucket,
-    directory: &StorePath,
-    entries: &Entries,
-    unknown: &UnknownFields,
-    version: Option<&VersionToken>,
-) -> Result<Option<VersionToken>, StoreError> {
-    match version {
-        None if entries.is_empty() => Ok(None),
-        Some(version) if entries.is_empty() => store.delete_attributes(directory, version).await.map(|()| None),
-        _ => store.write_attributes(directory, format::encode(entries, unknown).into(), version).await.map(Some),
     }
 }

@@ -69,7 +69,7 @@ impl StoredAttributes {
                 && let Ok(Some(bucket)) = self.bucket(mount).await
                 && bucket.mounted.open().is_some()
             {
-                let listing = bucket.state.known.lock().listed_ms();
+                let listing = bucket.indexes.known().listed_ms();
                 if !bucket.mounted.stores_attributes() {
                     drop(bucket.forget_removals().await);
                     pause = UNSTORED_UPKEEP_INTERVAL;
@@ -83,7 +83,7 @@ impl StoredAttributes {
             }
             tokio::time::sleep(pause).await;
         }
-        self.buckets.write().remove(&mount);
+        self.view.forget_indexes(mount);
     }
 }
 
@@ -99,7 +99,7 @@ impl MountedBucket {
                 unstored.filter(|(directory, _)| state.entries().has_unstored_removals(mount, directory));
             with_removals.map(|(directory, unstored)| (directory.clone(), unstored.last)).collect()
         });
-        let has_no_object = |(directory, _): &(String, u64)| self.state.known.lock().listed(directory) == Some(None);
+        let has_no_object = |(directory, _): &(String, u64)| self.indexes.known().listed(directory) == Some(None);
         let forgotten = with_removals.into_iter().filter(has_no_object);
         self.log(forgotten.map(|(directory, last)| BucketChange::ForgetRemovals(directory, last)).collect::<Vec<_>>())
             .await
@@ -109,8 +109,8 @@ impl MountedBucket {
     async fn evict_idle(&self, cursor: &mut String, locks: &PathLocks, is_overfull: impl Fn() -> bool + Sync) {
         let mount = self.mounted.id;
         let idle_since_ms = self.leader.now_ms().saturating_sub(IDLE_MS_MIN);
-        if self.state.known.lock().directory_count() > RESIDENT_PATHS_MAX {
-            self.state.known.lock().forget_idle(idle_since_ms);
+        if self.indexes.known().directory_count() > RESIDENT_PATHS_MAX {
+            self.indexes.known().forget_idle(idle_since_ms);
         }
         if !is_overfull() {
             return;
@@ -118,7 +118,7 @@ impl MountedBucket {
         let idle: Vec<String> = self.leader.state(|state| {
             let paths: Vec<_> = state.entries().described_after(mount, cursor).take(EVICTION_SCAN_PATHS_MAX).collect();
             let directories: BTreeSet<_> = paths.iter().map(|path| split(path).0).collect();
-            let known = self.state.known.lock();
+            let known = self.indexes.known();
             let is_idle = |directory: &&str| {
                 !known.is_used_since(directory, idle_since_ms) && state.metadata().may_evict(mount, directory)
             };
@@ -133,15 +133,15 @@ impl MountedBucket {
     }
 
     async fn evict(&self, directory: &str, idle_since_ms: u64, locks: &PathLocks) -> Result<(), Failure> {
-        let _turn = self.take_turn(directory).await;
-        if self.state.known.lock().is_used_since(directory, idle_since_ms) {
+        let _turn = self.indexes.take_turn(directory).await;
+        if self.indexes.known().is_used_since(directory, idle_since_ms) {
             return Ok(());
         }
         // Before evicting the directory's attributes, check that the bucket still has the object that stores them. If
         // it has vanished, the replicated state has the only copy.
-        self.list_if_stale().await?;
-        let listed = self.state.known.lock().listed(directory);
-        let loaded = self.state.known.lock().loaded(directory);
+        self.indexes.list_if_stale().await?;
+        let listed = self.indexes.known().listed(directory);
+        let loaded = self.indexes.known().loaded(directory);
         let is_indexed =
             self.leader.state(|state| !state.entries().stored_entries(self.mounted.id, directory).is_empty());
         match loaded {
@@ -153,7 +153,7 @@ impl MountedBucket {
         // A locked directory is not evicted, because a slow change may still need the attributes that it has loaded.
         let request = LockRequest { path: self.mounted.namespace_path(directory)?, scope: LockScope::Tree };
         let Some(_guard) = locks.lock_if_free(&[&request]) else { return Ok(()) };
-        if !self.state.known.lock().unload_if_idle(directory, idle_since_ms) {
+        if !self.indexes.known().unload_if_idle(directory, idle_since_ms) {
             return Ok(());
         }
         self.log([BucketChange::Evict(directory.to_owned())]).await

@@ -27,7 +27,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use tokio::sync::Semaphore;
 
-use crate::bounded::BoundedLru;
+use crate::view::BoundedLru;
 
 /// Limit for the paths whose permissions are cached. It is far more than the requests in progress need.
 const PATHS_MAX: usize = 1 << 16;

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::folder_permissions::{FolderPermissions, Names};
 use super::table::Mounted;
-use crate::bounded::BoundedLru;
+use crate::view::BoundedLru;
 use crate::view::Found;
 
 /// Limit for the different ACLs of one mount whose names are kept. It is far more than the requests in progress need.

@@ -8,8 +8,8 @@ use citius_wire::{
 use parking_lot::Mutex;
 
 use super::Writes;
-use crate::bounded::BoundedLru;
 use crate::state::Outgoing;
+use crate::view::BoundedLru;
 
 const CONTENT_TYPE: &str = "content-type";
 /// The most object metadata that a client passes to a worker when it closes a file. The request must also have room for

@@ -12,9 +12,9 @@ use citius_wire::{AttributeChange, FileKey, MountId, Operation, Outcome, SYMLINK
 use parking_lot::Mutex;
 
 use super::Writes;
-use crate::bounded::BoundedLru;
 use crate::changes::on_files::{keep_settable, makes_real_links};
 use crate::state::{Change, SetOccasion, SetOnFile, WrittenFile, split};
+use crate::view::BoundedLru;
 
 /// The maximum number of staged files whose attributes are remembered. Far fewer are ever being made visible at once.
 const PUBLICATIONS_MAX: usize = 1 << 14;

@@ -10,9 +10,9 @@ use citius_wire::{
 use parking_lot::Mutex;
 
 use super::Writes;
-use crate::bounded::BoundedLru;
 use crate::callers::Peer;
 use crate::state::{AbortReason, Change, Command};
+use crate::view::BoundedLru;
 
 const CLIENT_ADDRESSES_MAX: usize = 16_384;
 const DEAD_CLIENTS_MAX: usize = 1024;

@@ -30,8 +30,9 @@ use crate::cluster::mounts::Mount;
 use crate::entries::{AttributeEntry, split};
 use crate::{Entries, State, Tree, Users};
 use citius_wire::{
-    ACCESS_ACL, ACL_NAMES, Acl, Attributes, DEFAULT_ACL, EntryKind, Failure, FileInfo, MountId, NamespacePath, Permissions, Persistence, READ, SEARCH,
-    STICKY, SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name, rights_text, shell_operand,
+    ACCESS_ACL, ACL_NAMES, Acl, Attributes, DEFAULT_ACL, EntryKind, Failure, FileInfo, MountId, NamespacePath,
+    Permissions, Persistence, READ, SEARCH, STICKY, SYMLINK_MODE, Status, User, UserRole, WRITE, is_part_name,
+    rights_text, shell_operand,
 };
 use std::sync::Arc;
 

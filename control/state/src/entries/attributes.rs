@@ -6,8 +6,8 @@ use crate::command::Reply;
 use crate::writes::claimed_failure;
 use crate::{Entries, Mounts, State};
 use citius_wire::{
-    Account, Added, Attributes, CLOCK_SKEW_MS_MAX, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE,
-    SharedLimit, Status, Time,
+    Account, Added, Attributes, CLOCK_SKEW_MS_MAX, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath,
+    SYMLINK_MODE, SharedLimit, Status, Time,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 

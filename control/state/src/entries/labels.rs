@@ -54,7 +54,9 @@ impl Entries {
     }
 
     pub(super) fn needs_guard(&self, mount: MountId, store_path: &str) -> bool {
-        self.attributes(mount, store_path).map(AttributeEntry::to_stored).is_some_and(|own| own.is_link() || own.is_private())
+        self.attributes(mount, store_path)
+            .map(AttributeEntry::to_stored)
+            .is_some_and(|own| own.is_link() || own.is_private())
     }
 
     /// Whether a path has attributes of its own.

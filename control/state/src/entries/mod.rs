@@ -46,12 +46,12 @@ mod ttls;
 
 pub(crate) use attributes::{ALL_EXTENDED_BYTES_MAX, ATTRIBUTED_PATHS_MAX, AttributeEntry, Details};
 pub(crate) use cache_rules::Rule;
+pub use citius_wire::{Basis, Stamp, Stamped};
 pub use hard_links::HARD_LINKS_FORMAT;
 pub use labels::{LabelledObject, is_said_by};
 pub use on_files::{Outgoing, SetOccasion, SetOnFile};
 pub(crate) use properties::PropertyEntry;
 pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord, Scope};
-pub use citius_wire::{Basis, Stamp, Stamped};
 pub use stamps::CopiedFile;
 pub use stored::{BucketChange, Changed, StoredEntry, Unstored, join, split};
 pub use table::Entries;

@@ -23,9 +23,9 @@ use crate::access::permissions::acl_in;
 use crate::command::Reply;
 use crate::files::WrittenFile;
 use crate::{Entries, InFlight, Metadata, Modes, State};
-use citius_wire::{ACL_NAMES, lacks_rights, 
-    Acl, AttributeChange, Attributes, EntryKind, MountId, NamespacePath, STICKY, SYMLINK_MODE, Time,
-    USER_ATTRIBUTE_PREFIX,
+use citius_wire::{
+    ACL_NAMES, Acl, AttributeChange, Attributes, EntryKind, MountId, NamespacePath, STICKY, SYMLINK_MODE, Time,
+    USER_ATTRIBUTE_PREFIX, lacks_rights,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 

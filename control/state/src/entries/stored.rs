@@ -82,7 +82,9 @@ impl Entry {
     /// Returns what the index has to say about a path.
     pub(super) fn indexed(&self) -> Option<StoredEntry> {
         let own = self.attributes.as_deref().filter(|own| !own.is_from_label).map(AttributeEntry::to_stored);
-        let own = own.filter(StoredEntry::has_attributes).map(|own| StoredEntry { stamp: self.stamp.as_deref().cloned(), ..own });
+        let own = own
+            .filter(StoredEntry::has_attributes)
+            .map(|own| StoredEntry { stamp: self.stamp.as_deref().cloned(), ..own });
         match self.rival.as_deref() {
             Some(rival) if rival.is_private() || own.as_ref().is_none_or(|own| !own.is_private()) => {
                 Some(rival.clone())
@@ -90,7 +92,6 @@ impl Entry {
             _ => own,
         }
     }
-
 }
 
 impl Unstored {
@@ -198,8 +199,7 @@ impl Entries {
     /// Whether a child of this directory has lost all its attributes and its recorded time, and the bucket has not been
     /// updated yet.
     pub fn has_unstored_removals(&self, mount: MountId, directory: &str) -> bool {
-        let is_removed =
-            |name: &String| self.get(mount, &join(directory, name)).and_then(Entry::indexed).is_none();
+        let is_removed = |name: &String| self.get(mount, &join(directory, name)).and_then(Entry::indexed).is_none();
         self.unstored(mount, directory).is_some_and(|unstored| unstored.names.keys().any(is_removed))
     }
 
@@ -220,8 +220,7 @@ impl Entries {
 
     /// Gives the objects that a failed rename has copied the attributes of their sources.
     fn duplicate_entries(&mut self, mount: MountId, from: &str, to: &str) {
-        let copy =
-            |(path, entry): (&str, &Entry)| Some((format!("{to}{}", &path[from.len()..]), entry.to_stored()?));
+        let copy = |(path, entry): (&str, &Entry)| Some((format!("{to}{}", &path[from.len()..]), entry.to_stored()?));
         for (path, entry) in self.tree(mount, from).filter_map(copy).collect::<Vec<_>>() {
             self.replace_entry(mount, &path, &StoredEntry { stamp: None, ..entry });
         }

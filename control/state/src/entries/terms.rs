@@ -17,8 +17,9 @@ use crate::command::Caller;
 use crate::files::WrittenFile;
 use crate::namespace::Namespace;
 use crate::{Files, Metadata, Objects, State, Tree};
-use citius_wire::{lacks_rights, 
+use citius_wire::{
     Attributes, Failure, FileKey, MountId, NamespacePath, StableId, Status, UploadName, UploadPhase, WriteTerms,
+    lacks_rights,
 };
 
 const ALL_RIGHTS: u32 = 0o777;

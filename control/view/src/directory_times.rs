@@ -15,23 +15,23 @@ const DIRECTORIES_MAX: usize = 1 << 20;
 
 /// The time of each directory in milliseconds since 1970, keyed by a hash of mount and path.
 #[derive(Default)]
-pub(crate) struct DirectoryTimes(Mutex<BoundedLru<u64, u64, DIRECTORIES_MAX>>);
+pub struct DirectoryTimes(Mutex<BoundedLru<u64, u64, DIRECTORIES_MAX>>);
 
 impl DirectoryTimes {
     /// Records that a directory was changed at this time, or later.
-    pub(crate) fn note_change(&self, mount: MountId, directory: &str, time_ms: u64) {
+    pub fn note_change(&self, mount: MountId, directory: &str, time_ms: u64) {
         let mut times = self.0.lock();
         let known_ms = times.get_or_insert_mut(key(mount, directory), || time_ms);
         *known_ms = time_ms.max(*known_ms);
     }
 
     /// Returns the time of the last recorded change of a directory.
-    pub(super) fn changed_ms(&self, mount: MountId, directory: &str) -> Option<u64> {
+    pub fn changed_ms(&self, mount: MountId, directory: &str) -> Option<u64> {
         self.0.lock().get(&key(mount, directory)).copied()
     }
 
     /// Returns the recorded time of a directory. If it has none, `now_ms` is recorded and returned.
-    pub(super) fn changed_or_first_seen_ms(&self, mount: MountId, directory: &str, now_ms: u64) -> u64 {
+    pub fn changed_or_first_seen_ms(&self, mount: MountId, directory: &str, now_ms: u64) -> u64 {
         *self.0.lock().get_or_insert(key(mount, directory), || now_ms)
     }
 }

@@ -1,20 +1,18 @@
-//! Tracks which attribute objects (hidden per-directory metadata objects) exist in one bucket, and which of them are
-//! loaded into the replicated state.
+//! Tracks which indexes exist in one bucket, and which of them the master has loaded.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 use citius_understore::{AttributeListing, Stat, VersionToken};
-use citius_wire::is_at_or_below;
+use citius_wire::{StoredEntry, is_at_or_below};
 
 use super::format::UnknownFields;
-use crate::state::StoredEntry;
 
 /// The leader's knowledge of which attribute objects a bucket has, and which are loaded. Times use the Raft log's
 /// clock.
 #[derive(Default)]
-pub(super) struct Known {
+pub struct Known {
     /// The last listing of the attribute objects, or `None` before the first.
     listing: Option<Listing>,
     directories: BTreeMap<String, Directory>,
@@ -40,7 +38,7 @@ struct Listing {
 /// A directory whose attributes are loaded from the bucket, or about to be.
 #[derive(Default)]
 struct Directory {
-    /// The directory's lock. It is held while the attribute object is read or written, until the log has the result.
+    /// The directory's lock. It is held while the attribute object is read or written, until the master has the result.
     turn: Arc<tokio::sync::Mutex<()>>,
     loaded: Option<Loaded>,
     used_ms: u64,
@@ -53,19 +51,21 @@ struct Directory {
 
 /// Describes a directory's attribute object as this leader last read or wrote it.
 #[derive(Clone, Default)]
-pub(super) struct Loaded {
+pub struct Loaded {
     /// The object's version, or `None` if the directory has no attribute object.
-    pub(super) version: Option<VersionToken>,
+    pub version: Option<VersionToken>,
     /// The directory's own attributes, which its attribute object stores under the empty name. Only a mount whose root
     /// is this directory writes them. That may be another mount of the same bucket.
-    pub(super) root: Option<StoredEntry>,
-    pub(super) unknown: Arc<UnknownFields>,
+    pub root: Option<StoredEntry>,
+    /// The fields of a later release, which a rewrite keeps.
+    pub unknown: Arc<UnknownFields>,
     /// For the root of this mount, the permissions of the nearest access-restricted directory above the mounted prefix,
     /// as known when the object was read.
-    pub(super) private_above: Option<Above>,
+    pub private_above: Option<Above>,
     /// Whether the object is archived, damaged or out of the keys' reach. It must not be replaced then.
-    pub(super) is_unreadable: bool,
-    pub(super) at_ms: u64,
+    pub is_unreadable: bool,
+    /// Listings from before this time say nothing new about the object.
+    pub at_ms: u64,
 }
 
 impl Loaded {
@@ -87,7 +87,7 @@ impl Known {
     }
 
     /// When the last listing was requested.
-    pub(super) fn listed_ms(&self) -> Option<u64> {
+    pub fn listed_ms(&self) -> Option<u64> {
         Some(self.listing.as_ref()?.at_ms)
     }
 
@@ -109,9 +109,9 @@ impl Known {
         self.listing.iter_mut().for_each(|listing| listing.expires_ms = 0);
     }
 
-    /// Whether the replicated state has the current attributes of a directory, judging by the last listing of attribute
+    /// Whether the master has the current attributes of a directory, judging by the last listing of attribute
     /// objects. This also marks the directory as used.
-    pub(super) fn is_loaded(&mut self, directory: &str, now_ms: u64) -> bool {
+    pub fn is_loaded(&mut self, directory: &str, now_ms: u64) -> bool {
         let Some(listing) = &self.listing else { return false };
         let listed = listing.objects.get(directory).map(|stat| &stat.token);
         let is_listing_sure = listed.is_some() || listing.is_complete;
@@ -132,12 +132,12 @@ impl Known {
     }
 
     /// Whether the listing is fresh, and all of these directories are loaded.
-    pub(super) fn has_all<'a>(&mut self, mut directories: impl Iterator<Item = &'a str>, now_ms: u64) -> bool {
+    pub fn has_all<'a>(&mut self, mut directories: impl Iterator<Item = &'a str>, now_ms: u64) -> bool {
         self.is_fresh(now_ms) && directories.all(|directory| self.is_loaded(directory, now_ms))
     }
 
     /// The attribute object of a directory in the last listing: `Some(None)` if it has none, `None` if that is unknown.
-    pub(super) fn listed(&self, directory: &str) -> Option<Option<Stat>> {
+    pub fn listed(&self, directory: &str) -> Option<Option<Stat>> {
         let is_written_since = |at_ms| self.directories.get(directory).is_some_and(|own| own.written_ms >= at_ms);
         let listing = self.listing.as_ref().filter(|listing| !is_written_since(listing.at_ms))?;
         let stat = listing.objects.get(directory).cloned();
@@ -159,19 +159,20 @@ impl Known {
         Arc::clone(&self.directories.entry(directory.to_owned()).or_insert_with(new).turn)
     }
 
-    pub(super) fn loaded(&self, directory: &str) -> Option<Loaded> {
+    /// A directory's attribute object as it was last read or written, unless it has been evicted.
+    pub fn loaded(&self, directory: &str) -> Option<Loaded> {
         self.directories.get(directory)?.loaded.clone()
     }
 
     /// The attribute object that a write expects to replace; `None` if it must be read first.
-    pub(super) fn base_of_write(&self, directory: &str) -> Option<Loaded> {
+    pub fn base_of_write(&self, directory: &str) -> Option<Loaded> {
         let is_absent = !directory.is_empty() && self.listed(directory) == Some(None);
         self.loaded(directory).or_else(|| is_absent.then(Loaded::default)).filter(|loaded| !loaded.is_unreadable)
     }
 
-    /// Records that a directory's attributes are loaded into the replicated state. The caller holds the directory's
+    /// Records that a directory's attributes are loaded. The caller holds the directory's
     /// `turn` lock.
-    pub(super) fn set_loaded(&mut self, directory: &str, loaded: Loaded, now_ms: u64) {
+    pub fn set_loaded(&mut self, directory: &str, loaded: Loaded, now_ms: u64) {
         let directory = self.directories.entry(directory.to_owned()).or_default();
         directory.loaded = Some(loaded);
         directory.used_ms = directory.used_ms.max(now_ms);
@@ -183,11 +184,13 @@ impl Known {
         self.directories.entry(directory.to_owned()).or_default().written_ms = now_ms;
     }
 
-    pub(super) fn set_stored(&mut self, directory: &str, change: u64) {
+    /// Records that the attribute object has a directory's changes up to this sequence number.
+    pub fn set_stored(&mut self, directory: &str, change: u64) {
         self.directories.entry(directory.to_owned()).or_default().stored_change = change;
     }
 
-    pub(super) fn is_stored(&self, directory: &str, change: u64) -> bool {
+    /// See [`Self::set_stored`].
+    pub fn is_stored(&self, directory: &str, change: u64) -> bool {
         self.directories.get(directory).is_some_and(|directory| change <= directory.stored_change)
     }
 
@@ -199,13 +202,14 @@ impl Known {
         alike.filter(|directory| is_at_or_below(directory, top)).cloned().collect()
     }
 
-    pub(super) fn is_used_since(&self, directory: &str, since_ms: u64) -> bool {
+    /// Whether a request has needed a directory since this time.
+    pub fn is_used_since(&self, directory: &str, since_ms: u64) -> bool {
         self.directories.get(directory).is_some_and(|directory| directory.used_ms >= since_ms)
     }
 
     /// Marks a directory as not loaded, unless it was used since `since_ms`. Returns whether it did so. The caller
     /// holds the directory's `turn` lock.
-    pub(super) fn unload_if_idle(&mut self, directory: &str, since_ms: u64) -> bool {
+    pub fn unload_if_idle(&mut self, directory: &str, since_ms: u64) -> bool {
         let idle = self.directories.get_mut(directory).filter(|directory| directory.used_ms < since_ms);
         idle.map(|directory| directory.loaded = None).is_some()
     }
@@ -213,7 +217,7 @@ impl Known {
     /// Forgets the directories that have not been used or written since `since_ms`, except for the root and locked
     /// ones. A directory that was used or written since the last listing is kept too, because that listing may be out
     /// of date for it.
-    pub(super) fn forget_idle(&mut self, since_ms: u64) {
+    pub fn forget_idle(&mut self, since_ms: u64) {
         let since_ms = since_ms.min(self.listed_ms().unwrap_or(0));
         self.directories.retain(|name, directory| {
             name.is_empty()
@@ -222,7 +226,8 @@ impl Known {
         });
     }
 
-    pub(super) fn directory_count(&self) -> usize {
+    /// The number of directories that are tracked.
+    pub fn directory_count(&self) -> usize {
         self.directories.len()
     }
 }

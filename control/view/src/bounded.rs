@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut};
 use lru::LruCache;
 
 /// An [`LruCache`] of at most `ENTRIES_MAX` entries. It allocates memory only as it fills.
-pub(crate) struct BoundedLru<K, V, const ENTRIES_MAX: usize>(LruCache<K, V>);
+pub struct BoundedLru<K, V, const ENTRIES_MAX: usize>(LruCache<K, V>);
 
 impl<K: Hash + Eq, V, const ENTRIES_MAX: usize> Default for BoundedLru<K, V, ENTRIES_MAX> {
     fn default() -> Self {

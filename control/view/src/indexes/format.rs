@@ -8,32 +8,30 @@ use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use citius_understore::{TOKEN_BYTES_MAX, check_component};
-use citius_wire::{Attributes, Time};
+use citius_wire::{Attributes, Basis, Stamp, Stamped, StoredEntry, Time};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::state::{Basis, Stamp, Stamped, StoredEntry};
 
 /// Citius 0.1.0 wrote format 1, whose stamps have fewer fields.
 const FORMAT: u32 = 2;
 
 /// The stored attributes of a directory's children, by name. If the directory is the root of a mount, its own
 /// attributes are under the empty name.
-pub(crate) type Entries = BTreeMap<String, StoredEntry>;
+pub type IndexEntries = BTreeMap<String, StoredEntry>;
 
 type Fields = BTreeMap<String, Value>;
 
 /// The fields of an index that a later release has added. A rewrite keeps them, except those of stamps, which describe
 /// one version of an object.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct UnknownFields {
+pub struct UnknownFields {
     of_document: Fields,
     of_entries: BTreeMap<String, Fields>,
 }
 
 impl UnknownFields {
     /// Drops the fields of entries that are gone, so that no new file of the same name gets them.
-    pub(super) fn retain_for(&mut self, entries: &Entries) {
+    pub(super) fn retain_for(&mut self, entries: &IndexEntries) {
         self.of_entries.retain(|name, _| entries.contains_key(name));
     }
 }
@@ -97,7 +95,7 @@ enum Subject {
     CopyOf(String),
 }
 
-pub(super) fn encode(entries: &Entries, unknown: &UnknownFields) -> Vec<u8> {
+pub(super) fn encode(entries: &IndexEntries, unknown: &UnknownFields) -> Vec<u8> {
     let record = |(name, entry): (&String, &StoredEntry)| {
         (name.clone(), Record::of(entry.clone(), unknown.of_entries.get(name).cloned().unwrap_or_default()))
     };
@@ -110,7 +108,7 @@ pub(super) fn encode(entries: &Entries, unknown: &UnknownFields) -> Vec<u8> {
 ///
 /// # Errors
 /// Returns a description of the problem if the JSON is malformed, has another format version, or has an invalid entry.
-pub(super) fn decode(content: &[u8]) -> Result<(Entries, UnknownFields), String> {
+pub(super) fn decode(content: &[u8]) -> Result<(IndexEntries, UnknownFields), String> {
     let Document { format, entries, unknown } = serde_json::from_slice(content).map_err(|error| {
         // Only the position is reported, because the parser's message may quote the document, which not every user may
         // read.
@@ -224,7 +222,7 @@ mod tests {
         let (entries, mut unknown) = decode(later.as_bytes()).unwrap();
         assert_eq!(entries, decode(GOLDEN.as_bytes()).unwrap().0);
         assert_eq!(encode(&entries, &unknown), kept.as_bytes());
-        unknown.retain_for(&Entries::new());
+        unknown.retain_for(&IndexEntries::new());
         assert_eq!(encode(&entries, &unknown), kept.replace(r#","tier":[1]"#, "").as_bytes());
     }
 
