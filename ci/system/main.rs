@@ -35,6 +35,7 @@ mod identity;
 mod jobs;
 mod kept_memory;
 mod kill_loop;
+mod labels;
 mod large;
 mod late_requests;
 mod leases;

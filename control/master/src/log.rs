@@ -16,7 +16,7 @@ use crate::state_machine::StateMachine;
 pub(crate) enum Log {
     /// The log of the masters, for one term.
     Raft(Raft<StateMachine>),
-    /// A standby's own copy. Reads change it too, when they load attributes from a bucket. Nobody else learns of that.
+    /// A standby's own copy. Nobody else learns of the commands that it applies.
     Standby(Arc<StandbyState>),
 }
 
@@ -45,6 +45,14 @@ impl Log {
         match self {
             Self::Raft(raft) => raft.with_state(|machine| read(&machine.state)),
             Self::Standby(standby) => read(&standby.state.read()),
+        }
+    }
+
+    /// Changes what this process has [learned](State::learn).
+    pub(crate) fn change_learned<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        match self {
+            Self::Raft(raft) => raft.with_local_state(|machine| change(&mut machine.state)),
+            Self::Standby(standby) => change(&mut standby.state.write()),
         }
     }
 

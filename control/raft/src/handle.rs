@@ -247,6 +247,12 @@ impl<M: Machine> Raft<M> {
         read(&self.applied.read().machine)
     }
 
+    /// Changes a part of this member's machine that is not replicated. Neither commands nor snapshots may depend on that
+    /// part. Reads and commands wait while `change` runs.
+    pub fn with_local_state<T>(&self, change: impl FnOnce(&mut M) -> T) -> T {
+        change(&mut self.applied.write().machine)
+    }
+
     /// Checks whether local reads are linearizable now. Costs three atomic loads and, with several voters, a look at
     /// the monotonic clock.
     ///

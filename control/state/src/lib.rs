@@ -27,6 +27,9 @@
 //! only in memory, names that are about to change, mounts, and workers. It reads no clock, draws no random numbers and
 //! does no I/O. [`State::apply`] of the same commands at the same times gives the same state, replies and effects.
 //!
+//! The leader also keeps here what it has [learned](State::learn) from buckets. Queries see that, but commands and
+//! snapshots do not.
+//!
 //! Invariants, which [`State::validate`] checks:
 //! - A refused command changes nothing, except that its caller's session records the refusal.
 //! - A refusal that invites a retry ([`Status::is_retryable`]) is not recorded, so that the retry is executed.
@@ -162,7 +165,8 @@ impl State {
         self.log_format.max(1)
     }
 
-    /// The number of commands that this process has applied. While it stays, every query has the same answer.
+    /// Grows with each command that this process applies, and with all that it [learns](Self::learn). While it stays,
+    /// every query has the same answer.
     #[inline]
     pub fn applied_commands(&self) -> u64 {
         self.applied_commands
@@ -174,6 +178,14 @@ impl State {
     /// The refusal, for the caller. Then nothing has changed, and there are no effects.
     pub fn apply(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
         self.applied_commands += 1;
+        self.entries.learned.is_hidden = true;
+        let result = self.apply_once(command, now_ms);
+        self.entries.learned.is_hidden = false;
+        self.revise_learned(result.is_ok().then_some(&command.change));
+        result
+    }
+
+    fn apply_once(&mut self, command: &Command, now_ms: u64) -> Result<Applied, Failure> {
         let Some(caller) = command.caller else { return self.change(command, now_ms) };
         if let Some(answer) = self.sessions.answer(caller)? {
             return answer.clone().map(|reply| Applied { reply, effects: Vec::new() });

@@ -28,7 +28,9 @@ use crate::failure;
 use crate::fault::{FaultHook, FaultPoint};
 use crate::log::Log;
 use crate::raft::Raft;
-use crate::state::{Applied, Caller, Change, Command, Effect, MountSpec, Presence, Reply, State, WrittenFile};
+use crate::state::{
+    Applied, BucketChange, Caller, Change, Command, Effect, MountSpec, Presence, Reply, State, WrittenFile,
+};
 use crate::state_machine::StateMachine;
 use crate::stores::keyring::Keyring;
 use crate::stores::table::{MountTable, Mounted, OpenStore};
@@ -112,6 +114,8 @@ pub(crate) struct Leader {
     pub(crate) jobs_changed: Notify,
     /// The [outdated](|state| state.identity().is_outdated()) files that their under-stores do not have either, as found in this term.
     pub(crate) missing_outdated: Mutex<HashSet<FileKey>>,
+    /// Held while learned entries are logged. Otherwise a second copy of an entry could land after a change of it.
+    logging_learned: tokio::sync::Mutex<()>,
 }
 
 impl Leader {
@@ -135,6 +139,7 @@ impl Leader {
             recovery_needed: Notify::new(),
             jobs_changed: Notify::new(),
             missing_outdated: Mutex::default(),
+            logging_learned: tokio::sync::Mutex::default(),
             config,
             log,
         }
@@ -198,7 +203,36 @@ impl Leader {
             return self.apply_unlogged(&command);
         }
         let _recalled = self.recall_for_changes(std::iter::once(&command.change), &[]).await;
+        self.log_learned(|state| state.learned_for(std::iter::once(&command.change))).await?;
         self.log.propose(&command).await.map_err(|error| failure::of_log(&error))?
+    }
+
+    /// Makes reads see what a bucket has said about its paths; see [`State::learn`]. This logs only rights that a later
+    /// leader must not miss.
+    pub(crate) async fn learn(&self, mount: MountId, change: BucketChange) -> Result<(), Failure> {
+        let _recalled = self.recall_for_labels(mount, &change).await;
+        let urgent = self.log.change_learned(|state| {
+            if state.entries().learning_term() != self.term {
+                return Err(Failure::new(Status::NotLeader, "this master no longer leads"));
+            }
+            state.learn(mount, change)
+        })?;
+        self.log_rights_of(mount, &urgent).await
+    }
+
+    /// Logs what is learned at and above these paths.
+    pub(crate) async fn log_rights_of(&self, mount: MountId, store_paths: &[String]) -> Result<(), Failure> {
+        self.log_learned(|state| state.entries().learned_above(mount, store_paths)).await
+    }
+
+    /// Logs the learned entries that `select` returns.
+    async fn log_learned(&self, select: impl Fn(&State) -> Vec<Change>) -> Result<(), Failure> {
+        if self.state(&select).is_empty() {
+            return Ok(());
+        }
+        let _turn = self.logging_learned.lock().await;
+        let commands = Vec::from_iter(self.state(&select).into_iter().map(|change| Command { caller: None, change }));
+        Box::pin(self.append_all(encode_all(&commands))).await.into_iter().try_for_each(|reply| reply.map(drop))
     }
 
     fn apply_unlogged(&self, command: &Command) -> Result<Applied, Failure> {
@@ -224,9 +258,20 @@ impl Leader {
     /// As [`Self::propose_all`], and logs these provisional creates before the commands.
     async fn propose_after(&self, creates: &[Arc<Provisional>], commands: &[Command]) -> Vec<Result<Reply, Failure>> {
         let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change), creates).await;
-        let mut replies = Vec::with_capacity(creates.len() + commands.len());
         let first = Vec::from_iter(creates.iter().map(|create| create.command()));
-        let mut commands = encode_all(&first).chain(encode_all(commands)).peekable();
+        let changes = || first.iter().chain(commands).map(|command| &command.change);
+        let mut replies = match self.log_learned(|state| state.learned_for(changes())).await {
+            Ok(()) => self.append_all(encode_all(&first).chain(encode_all(commands))).await,
+            Err(failure) => vec![Err(failure); creates.len() + commands.len()],
+        };
+        creates.iter().for_each(|create| self.remove_provisional(create));
+        replies.drain(..creates.len());
+        replies
+    }
+
+    async fn append_all(&self, commands: impl Iterator<Item = Bytes>) -> Vec<Result<Reply, Failure>> {
+        let mut replies = Vec::with_capacity(commands.size_hint().0);
+        let mut commands = commands.peekable();
         while commands.peek().is_some() {
             let mut entry = Vec::new();
             let mut bytes = 0;
@@ -245,8 +290,6 @@ impl Leader {
                 }
             }
         }
-        creates.iter().for_each(|create| self.remove_provisional(create));
-        replies.drain(..creates.len());
         replies
     }
 

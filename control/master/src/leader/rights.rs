@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use citius_wire::{Failure, MountId, NamespacePath, Status, User};
 
-use super::Leader;
+use super::{Leader, Scope};
 use crate::callers::{Peer, Principal};
 use crate::state::{Rights, State};
 use crate::stores::folder_permissions::Walk;
@@ -23,6 +23,7 @@ impl Leader {
             state,
             folders: &|id, store_path| self.stores.get(id)?.folder_permissions.as_ref()?.get(store_path),
             stores: &*self.stores,
+            is_current: self.scope == Scope::Scratch || state.entries().learning_term() == self.term,
         })
     }
 

@@ -146,6 +146,7 @@ impl Member {
     /// Creates a service for the current term, if this master leads.
     pub(crate) fn new_service(&self) -> Option<Arc<Service>> {
         let term = (*self.raft.leadership().borrow())?;
+        self.raft.with_local_state(|machine| machine.state.set_learning_term(term));
         let leader = Leader::new(Log::Raft(self.raft.for_term(term)), term, self.config.clone(), Handle::current());
         Some(Service::new(leader, self.addresses.clone()))
     }
@@ -180,6 +181,7 @@ impl Member {
             if term.take_if(|term| term.service.leader.has_ended() && !is_last_resort()).is_some() {
                 tracing::warn!("this master no longer leads");
                 self.serving.send_replace(None);
+                self.raft.with_local_state(|machine| machine.state.set_learning_term(0));
             }
             if let Some(service) = term.is_none().then(|| self.new_service()).flatten() {
                 tracing::warn!("this master has become the leader");

@@ -122,7 +122,8 @@ impl Reader {
 
     #[inline]
     fn may_have_attributes(&self, state: &State, info: &FileInfo) -> bool {
-        state.entries().described_paths(info.mount) > 0 || self.leader.stores.has_folder_permissions()
+        state.entries().described_paths(info.mount) + state.entries().learned_paths(info.mount) > 0
+            || self.leader.stores.has_folder_permissions()
     }
 }
 

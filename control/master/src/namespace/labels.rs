@@ -22,7 +22,7 @@ use super::resolve::{PathEntry, ResolvedPath};
 use crate::callers::Links;
 use crate::failure;
 use crate::join::join_bounded;
-use crate::state::{BucketChange, Change, LabelledObject, State};
+use crate::state::{BucketChange, LabelledObject, State};
 use crate::stores::table::Mounted;
 use crate::view::{Found, FoundFile};
 
@@ -187,9 +187,20 @@ impl Resolver {
             objects.extend(self.labelled_object(mount, store_path, file, label.unwrap_or_default()));
         }
         if !objects.is_empty() {
-            self.leader.propose(None, Change::Bucket(mount, Box::new(BucketChange::Labels(objects)))).await?;
+            let closed = objects.iter().filter(|object| self.closes_open_content(mount, object));
+            let closed = Vec::from_iter(closed.map(|object| object.path.clone()));
+            self.leader.learn(mount, BucketChange::Labels(objects)).await?;
+            self.leader.log_rights_of(mount, &closed).await?;
         }
         Ok(found)
+    }
+
+    /// Whether a label guards content that had none to guard it before, as after a `chmod` by s3fs. Workers would serve
+    /// their copies without seeing the label, so a later leader must find it in the log.
+    fn closes_open_content(&self, mount: MountId, object: &LabelledObject) -> bool {
+        let was_open = object.stamp.as_ref().is_some_and(|old| old.has_label_of(&object.token) && !old.is_guarded);
+        object.label.guards()
+            && (was_open || self.view.labels.was_plain(FileKey::of_version(mount, &object.path, &object.token)))
     }
 
     /// Returns `None` if a label changes no entry, or its version has been replaced.

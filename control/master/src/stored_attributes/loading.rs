@@ -1,5 +1,4 @@
-//! Lists a bucket's attribute objects (hidden per-directory metadata objects), and loads them into the replicated
-//! state.
+//! Loads a bucket's indexes into the leader's memory, and notices those that have vanished or cannot be read.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +9,6 @@ use super::{CONCURRENT_MAX, MountedBucket};
 use crate::join::join_bounded;
 use crate::state::{BucketChange, Overlay, State, StoredEntry, join, split};
 use crate::view::{IndexEntries, Loaded};
-
-/// Limit for the entries in one command, chosen so that they fit into a log entry even with the longest extended
-/// attributes.
-const COMMAND_ENTRIES_MAX: usize = 100;
 
 impl MountedBucket {
     /// Returns the directories at and below `top` that should have an index. Those with urgent changes are left out,
@@ -82,7 +77,7 @@ impl MountedBucket {
         self.read(directory, listed).await.map(drop)
     }
 
-    /// Loads the file attributes that the bucket stores for a directory into the replicated state. `listed` is the
+    /// Loads the file attributes that the bucket stores for a directory into the leader's memory. `listed` is the
     /// result of [`citius_view::Known::listed`]. The caller holds the directory's `turn` lock.
     pub(super) async fn read(&self, directory: &str, listed: Option<Option<Stat>>) -> Result<Loaded, Failure> {
         let (loaded, mut stored, has_vanished) = match self.indexes.read(directory, listed).await {
@@ -97,17 +92,36 @@ impl MountedBucket {
         {
             Box::pin(self.adopt_rights(directory, &inner_root)).await?;
         }
-        let in_log = self.leader.state(|state| state.entries().stored_entries(self.mounted.id, directory));
-        let kept = if has_vanished { self.names_to_keep(directory, &in_log).await? } else { BTreeSet::new() };
-        self.log(changes_to_load(directory, in_log, stored, &kept)).await?;
+        let known = self.leader.state(|state| state.entries().stored_entries(self.mounted.id, directory));
+        let kept = if has_vanished { self.names_to_keep(directory, &known).await? } else { BTreeSet::new() };
+        self.replace_entries(directory, known, stored, &kept).await?;
         self.note_readable(directory, &loaded).await?;
         self.indexes.known().set_loaded(directory, loaded.clone(), self.leader.now_ms());
         Ok(loaded)
     }
 
+    /// Makes the `known` entries of a directory match those in the bucket. The entries in `kept` are written back instead,
+    /// because their index has vanished, as after `aws s3 sync --delete`.
+    pub(super) async fn replace_entries(
+        &self,
+        directory: &str,
+        mut known: IndexEntries,
+        stored: IndexEntries,
+        kept: &BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        let changed = stored.into_iter().filter(|(name, entry)| known.remove(name).as_ref() != Some(entry));
+        let mut differences = Vec::from_iter(changed.map(|(name, entry)| (join(directory, &name), Some(entry))));
+        let (kept, removed): (Vec<_>, Vec<_>) = known.into_keys().partition(|name| kept.contains(name));
+        differences.extend(removed.into_iter().map(|name| (join(directory, &name), None)));
+        if !differences.is_empty() {
+            self.learn(BucketChange::Load(differences)).await?;
+        }
+        self.log(kept.iter().map(|name| BucketChange::Keep(join(directory, name)))).await
+    }
+
     /// Returns the entries of a vanished attribute object that are written again: those whose paths still exist. The
     /// object may also have gone with the directory's last file. Costs one listing, unless all entries are new.
-    async fn names_to_keep(&self, directory: &str, in_log: &IndexEntries) -> Result<BTreeSet<String>, Failure> {
+    async fn names_to_keep(&self, directory: &str, known: &IndexEntries) -> Result<BTreeSet<String>, Failure> {
         let (mut kept, doubtful): (BTreeSet<_>, BTreeSet<_>) = self.leader.state(|state| {
             let unstored = state.entries().unstored(self.mounted.id, directory);
             let is_in_log = |name: &str| {
@@ -115,7 +129,7 @@ impl MountedBucket {
                 path.is_some_and(|path| state.tree().resolve(&path).is_ok_and(|found| found.overlay != Overlay::None))
             };
             let is_new = |name: &str| unstored.is_some_and(|unstored| unstored.change_of(name).is_some());
-            in_log.keys().cloned().partition(|name| name.is_empty() || is_new(name) || is_in_log(name))
+            known.keys().cloned().partition(|name| name.is_empty() || is_new(name) || is_in_log(name))
         });
         kept.extend(self.indexes.existing_names(directory, doubtful).await?);
         Ok(kept)
@@ -138,14 +152,14 @@ impl MountedBucket {
         })
     }
 
-    async fn set_fault(&self, directory: &str, fault: Option<String>) -> Result<(), Failure> {
+    pub(super) async fn set_fault(&self, directory: &str, fault: Option<String>) -> Result<(), Failure> {
         if self.fault_of(directory).is_some() == fault.is_some() {
             return Ok(());
         }
         if let Some(reason) = &fault {
             tracing::warn!(reason, "only superusers can use a directory until `citius mount attributes --repair`");
         }
-        self.log([BucketChange::Unreadable(directory.to_owned(), fault)]).await
+        self.learn(BucketChange::Unreadable(directory.to_owned(), fault)).await
     }
 
     /// Gives a directory the permissions in `inner_root`, unless it already has a mode. `inner_root` comes from another
@@ -160,28 +174,6 @@ impl MountedBucket {
         if own.attributes.mode.is_some() {
             return Ok(());
         }
-        let adopted = BucketChange::Load(vec![(directory.to_owned(), Some(own.with_rights_of(inner_root)))]);
-        self.log([adopted, BucketChange::Keep(directory.to_owned())]).await
+        self.keep(directory, own.with_rights_of(inner_root)).await
     }
-}
-
-/// Returns the commands that make a directory's attributes in the replicated state match those in the bucket. The
-/// entries in `kept` are written back instead, because their attribute object has vanished, as after
-/// `aws s3 sync --delete`.
-pub(super) fn changes_to_load(
-    directory: &str,
-    mut in_log: IndexEntries,
-    stored: IndexEntries,
-    kept: &BTreeSet<String>,
-) -> Vec<BucketChange> {
-    let mut differences: Vec<(String, Option<StoredEntry>)> = Vec::new();
-    for (name, entry) in stored {
-        if in_log.remove(&name).as_ref() != Some(&entry) {
-            differences.push((join(directory, &name), Some(entry)));
-        }
-    }
-    let (kept, removed): (Vec<_>, Vec<_>) = in_log.into_keys().partition(|name| kept.contains(name));
-    differences.extend(removed.into_iter().map(|name| (join(directory, &name), None)));
-    let loads = differences.chunks(COMMAND_ENTRIES_MAX).map(|entries| BucketChange::Load(entries.to_vec()));
-    loads.chain(kept.into_iter().map(|name| BucketChange::Keep(join(directory, &name)))).collect()
 }

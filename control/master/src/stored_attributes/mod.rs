@@ -1,17 +1,13 @@
 //! Keeps the attributes of a bucket's paths (owner, mode, times) in *indexes*: one hidden attribute object for each
-//! directory that needs one. The replicated state caches them, by the rules in its module `entries/stored`.
+//! directory that needs one. The state caches them, by the rules in its modules `entries/learned` and `entries/stored`.
 //!
 //! - This file works out which directories a request needs loaded.
-//! - `loading` lists the attribute objects, and reads them into the replicated state.
+//! - `loading` reads indexes into the leader's memory.
 //! - `storing` writes changed attributes to the bucket.
 //! - `upkeep` evicts idle directories in the background. The flusher decides when to write.
 //! - `repair` has the steps of `citius mount attributes`.
 //!
 //! The view sends the requests to the bucket, and tracks which indexes exist and which are loaded.
-//!
-//! The attribute objects are listed once at first, and again in each sync interval in which the bucket is used. The
-//! first use of a directory with an attribute object costs one read and one log entry. A directory without one costs a
-//! request only if the bucket has more than 1,000 attribute objects.
 
 mod loading;
 mod repair;
@@ -24,7 +20,7 @@ use citius_wire::{Failure, MountId, NamespacePath};
 
 use crate::callers::{ESCAPE, hiding_name};
 use crate::leader::Leader;
-use crate::state::{BucketChange, Change, Overlay, State};
+use crate::state::{BucketChange, Change, Overlay, State, StoredEntry};
 use crate::stores::table::Mounted;
 use crate::view::{Indexes, OPTIONAL_TIMEOUT, SeenFile, View};
 
@@ -99,7 +95,7 @@ impl StoredAttributes {
         })
     }
 
-    /// Loads the attributes of these paths and their ancestors from the bucket into the replicated state, where they
+    /// Loads the attributes of these paths and their ancestors from the bucket into the leader's memory, where they
     /// stay for at least some seconds.
     ///
     /// # Errors
@@ -232,6 +228,19 @@ impl StoredAttributes {
 }
 
 impl MountedBucket {
+    async fn learn(&self, change: BucketChange) -> Result<(), Failure> {
+        self.leader.learn(self.mounted.id, change).await
+    }
+
+    /// Gives a path an entry that is to be written to its index.
+    async fn keep(&self, store_path: &str, entry: StoredEntry) -> Result<(), Failure> {
+        self.log([
+            BucketChange::Load(vec![(store_path.to_owned(), Some(entry))]),
+            BucketChange::Keep(store_path.to_owned()),
+        ])
+        .await
+    }
+
     async fn log(&self, changes: impl IntoIterator<Item = BucketChange>) -> Result<(), Failure> {
         let in_bucket = |change| Change::Bucket(self.mounted.id, Box::new(change));
         self.leader.propose_each(changes.into_iter().map(in_bucket).collect()).await

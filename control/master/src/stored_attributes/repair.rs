@@ -62,7 +62,7 @@ impl StoredAttributes {
         bucket.indexes.known().set_loaded(&directory, base, self.leader.now_ms());
         let written = bucket.write(&directory, turn).await?;
         bucket.log_stored(&directory, Some(written)).await?;
-        bucket.log([BucketChange::Unreadable(directory, None)]).await
+        bucket.set_fault(&directory, None).await
     }
 
     /// Closes a directory without a mode of its own, if another program has made its marker private.
@@ -84,10 +84,10 @@ impl StoredAttributes {
         let (bucket, directory) = self.locate_bucket(path).await?;
         let _turn = bucket.indexes.take_turn(&directory).await;
         bucket.indexes.remove(&directory, self.leader.fence()).await?;
-        let in_log = self.leader.state(|state| state.entries().stored_entries(bucket.mounted.id, &directory));
-        let dropped = super::loading::changes_to_load(&directory, in_log, IndexEntries::new(), &BTreeSet::new());
-        let forgotten = [BucketChange::Stored(directory.clone(), u64::MAX), BucketChange::Unreadable(directory, None)];
-        bucket.log(forgotten.into_iter().chain(dropped)).await
+        bucket.log([BucketChange::Stored(directory.clone(), u64::MAX)]).await?;
+        let known = self.leader.state(|state| state.entries().stored_entries(bucket.mounted.id, &directory));
+        bucket.replace_entries(&directory, known, IndexEntries::new(), &BTreeSet::new()).await?;
+        bucket.set_fault(&directory, None).await
     }
 
     async fn locate_bucket(&self, path: &NamespacePath) -> Result<(MountedBucket, String), Failure> {
@@ -110,6 +110,6 @@ impl MountedBucket {
             return Ok(());
         }
         root.attributes.mode = Some(CLOSED_MODE);
-        self.log([BucketChange::Load(vec![(String::new(), Some(root))]), BucketChange::Keep(String::new())]).await
+        self.keep("", root).await
     }
 }

@@ -1,4 +1,4 @@
-//! Evicts the attributes of idle directories when the replicated state caches too many.
+//! Evicts the attributes of idle directories when the log or the leader's memory has too many.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,13 +9,15 @@ use futures::stream::FuturesUnordered;
 
 use super::{CONCURRENT_MAX, MountedBucket, StoredAttributes};
 use crate::join::join_bounded;
+use crate::leader::Leader;
 use crate::path_locks::{LockRequest, LockScope, PathLocks};
 use crate::state::{BucketChange, State, split};
 
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval for a mount that writes no attributes, where each round goes through all changed directories.
 const UNSTORED_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// Limit for the paths of one bucket whose attributes or times stay cached in the replicated state. Paths that are in
+/// Limit for the paths of one bucket whose attributes or times stay in the log, and again for those that are
+/// only learned. Paths that are in
 /// use or not yet written back may exceed it. A smaller metadata cache lowers this limit.
 const RESIDENT_PATHS_MAX: usize = 1 << 16;
 /// A directory's attributes are not evicted for this long after their last use, so that a request still finds the
@@ -24,11 +26,14 @@ const IDLE_MS_MIN: u64 = 10_000;
 /// How many entries one round scans to find directories to evict.
 const EVICTION_SCAN_PATHS_MAX: usize = 1 << 14;
 
+fn paths_max(leader: &Leader) -> usize {
+    RESIDENT_PATHS_MAX.min(leader.config.cache_bytes_max / crate::view::BYTES_PER_NAME)
+}
+
 impl StoredAttributes {
     /// Whether the replicated state should evict some entries of a mount.
     pub(crate) fn is_overfull(&self, state: &State, mount: MountId) -> bool {
-        let paths_max = self.leader.config.cache_bytes_max / crate::view::BYTES_PER_NAME;
-        state.entries().described_paths(mount) > RESIDENT_PATHS_MAX.min(paths_max)
+        state.entries().described_paths(mount) > paths_max(&self.leader)
     }
 
     /// The background task that evicts attributes. Each bucket has rounds of its own, so that a slow one
@@ -37,14 +42,10 @@ impl StoredAttributes {
         let mut tended = BTreeSet::new();
         let mut tasks = FuturesUnordered::new();
         loop {
-            // Also check mounts that have attributes but are not yet known to be buckets. A mount can get permissions
-            // when it is added. They should be written to the bucket even if nobody uses the mount.
-            let is_due = |state: &State, id| {
-                !tended.contains(&id) && (state.entries().is_bucket(id) || state.entries().has_attributes(id))
-            };
-            let mounts: Vec<MountId> = self
-                .leader
-                .state(|state| state.mounts().iter().map(|mount| mount.id).filter(|id| is_due(state, *id)).collect());
+            // This also logs that a mount is a bucket, as soon as it is open, so that no read has to.
+            let mounts = self.leader.state(|state| {
+                Vec::from_iter(state.mounts().iter().map(|mount| mount.id).filter(|id| !tended.contains(id)))
+            });
             for mount in mounts {
                 if self.leader.check_read_lease().is_ok() && matches!(self.bucket(mount).await, Ok(Some(_))) {
                     tended.insert(mount);
@@ -77,9 +78,7 @@ impl StoredAttributes {
                     checked_listing = listing;
                     drop(bucket.restore_vanished(&bucket.indexed_directories("")).await);
                 }
-                bucket
-                    .evict_idle(&mut cursor, locks, || self.leader.state(|state| self.is_overfull(state, mount)))
-                    .await;
+                bucket.evict_idle(&mut cursor, locks).await;
             }
             tokio::time::sleep(pause).await;
         }
@@ -105,8 +104,15 @@ impl MountedBucket {
             .await
     }
 
+    /// Whether the log, and whether the leader's memory, has too many paths of this bucket.
+    fn overfull(&self, state: &State) -> (bool, bool) {
+        let (mount, paths_max) = (self.mounted.id, paths_max(&self.leader));
+        (state.entries().described_paths(mount) > paths_max, state.entries().learned_paths(mount) > paths_max)
+    }
+
     /// `cursor` is the path after which the search for idle directories goes on.
-    async fn evict_idle(&self, cursor: &mut String, locks: &PathLocks, is_overfull: impl Fn() -> bool + Sync) {
+    async fn evict_idle(&self, cursor: &mut String, locks: &PathLocks) {
+        let is_overfull = || self.leader.state(|state| self.overfull(state)) != (false, false);
         let mount = self.mounted.id;
         let idle_since_ms = self.leader.now_ms().saturating_sub(IDLE_MS_MIN);
         if self.indexes.known().directory_count() > RESIDENT_PATHS_MAX {
@@ -120,7 +126,9 @@ impl MountedBucket {
             let directories: BTreeSet<_> = paths.iter().map(|path| split(path).0).collect();
             let known = self.indexes.known();
             let is_idle = |directory: &&str| {
-                !known.is_used_since(directory, idle_since_ms) && state.metadata().may_evict(mount, directory)
+                !known.is_used_since(directory, idle_since_ms)
+                    && state.metadata().may_evict(mount, directory)
+                    && (self.overfull(state).0 || state.entries().has_learned_in(mount, directory))
             };
             let next = paths.get(EVICTION_SCAN_PATHS_MAX - 1).map_or_else(String::new, |path| path.to_string());
             let idle = directories.into_iter().filter(is_idle).map(str::to_owned).collect();
@@ -156,6 +164,8 @@ impl MountedBucket {
         if !self.indexes.known().unload_if_idle(directory, idle_since_ms) {
             return Ok(());
         }
-        self.log([BucketChange::Evict(directory.to_owned())]).await
+        let evict = BucketChange::Evict(directory.to_owned());
+        self.learn(evict.clone()).await?;
+        self.log(self.leader.state(|state| self.overfull(state).0).then_some(evict)).await
     }
 }

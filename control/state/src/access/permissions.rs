@@ -58,6 +58,8 @@ pub struct Rights<'a> {
     pub folders: FolderLookup<'a>,
     /// The real modes in all other file systems, and the mounts that overlap.
     pub stores: &'a dyn Stores,
+    /// Whether the state still has what the caller has learned from buckets. Otherwise every check fails.
+    pub is_current: bool,
 }
 
 /// A borrowed view of the permissions that are in force at a path.
@@ -229,7 +231,7 @@ fn denied(text: String) -> Failure {
 impl<'a> Rights<'a> {
     /// The rights by the replicated state alone.
     pub fn of(state: &'a State) -> Self {
-        Self { state, folders: &|_, _| None, stores: &() }
+        Self { state, folders: &|_, _| None, stores: &(), is_current: true }
     }
 }
 
@@ -419,7 +421,7 @@ impl Rights<'_> {
 
     /// Whether a path has an extended access ACL or a default ACL, which mode bits cannot express.
     pub fn has_acl(&self, mount: MountId, store_path: &str) -> bool {
-        let has_extended = self.state.entries.indexes().extended_bytes() > 0;
+        let has_extended = self.state.entries.extended_bytes() > 0;
         let mount = self.state.mounts.get(mount).filter(|mount| has_extended || mount.has_folder_permissions());
         mount.map(|mount| self.in_force(mount, store_path)).is_some_and(|found| found.has_acl())
     }
@@ -472,11 +474,14 @@ impl Rights<'_> {
 
     /// As [`Self::check_rights`], but only by this path.
     fn check_way(&self, user: &User, path: &NamespacePath, wanted: u8) -> Result<(), Failure> {
+        if !self.is_current {
+            return Err(Failure::new(Status::NotLeader, "this master no longer leads"));
+        }
         let (mount, store_path) = self.state.tree().locate_in_mount(path)?;
         if let Some(above) = mount.path.parent() {
             self.check_way(user, &above, SEARCH)?;
         }
-        if self.state.entries.unreadable_index_over(mount.id, store_path).is_some() {
+        if self.state.entries.has_unreadable_index_over(mount.id, store_path) {
             return Err(denied(format!(
                 "{path} is closed, because its rights cannot be read from the bucket: an administrator must run `citius \
                  mount attributes {} --repair`",
@@ -520,8 +525,9 @@ impl Rights<'_> {
     /// # Errors
     /// `PermissionDenied`.
     pub fn check_rights_or_owner(&self, user: &User, path: &NamespacePath, wanted: u8) -> Result<(), Failure> {
-        if self.check_rights(user, path, wanted).is_ok() {
-            return Ok(());
+        let checked = self.check_rights(user, path, wanted);
+        if checked.is_ok() || !self.is_current {
+            return checked;
         }
         core::iter::successors(Some(path.clone()), NamespacePath::parent).try_for_each(|at| {
             let found = self.in_force_at(&at, EntryKind::Directory)?;

@@ -168,26 +168,26 @@ impl AttributeEntry {
 }
 
 impl Entries {
-    /// The number of paths of a mount that have attributes.
+    /// The number of paths of a mount that have attributes in the log.
     pub fn attributed_paths_of(&self, mount: MountId) -> usize {
         self.indexes().attributed_paths.get(&mount).copied().unwrap_or(0)
     }
 
-    /// Checks that attributes loaded from a bucket fit within the limits of the replicated state.
-    pub(super) fn check_room_for<'a>(&self, entries: impl Iterator<Item = &'a StoredEntry>) -> Result<(), Failure> {
-        let (paths, bytes) = entries.fold((0, 0), |(paths, bytes), entry| (paths + 1, bytes + entry.extended_bytes()));
-        if self.attributed_paths() + paths <= ATTRIBUTED_PATHS_MAX
-            && self.indexes().extended_bytes() + bytes <= ALL_EXTENDED_BYTES_MAX
-        {
-            return Ok(());
-        }
-        Err(Failure::new(Status::NoSpace, "the masters have no room for further attributes"))
+    /// Whether there is room for more attributes from a bucket.
+    pub(super) fn has_room_to_load(&self, paths: usize, extended_bytes: usize) -> bool {
+        self.attributed_paths() + self.learned.total(|bucket| bucket.count) + paths <= ATTRIBUTED_PATHS_MAX
+            && self.extended_bytes() + extended_bytes <= ALL_EXTENDED_BYTES_MAX
     }
 
-    /// Whether any path of a mount has attributes.
+    /// The size of all extended attributes and ACLs.
+    pub(crate) fn extended_bytes(&self) -> usize {
+        self.indexes().extended_bytes() + self.learned.total(|bucket| bucket.extended_bytes)
+    }
+
+    /// Whether any path of a mount may have attributes.
     #[inline]
     pub fn has_attributes(&self, mount: MountId) -> bool {
-        self.indexes().attributed_paths.contains_key(&mount)
+        self.indexes().attributed_paths.contains_key(&mount) || self.learned_paths(mount) > 0
     }
 
     /// The extended attributes of a path, sorted by name.

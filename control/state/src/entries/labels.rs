@@ -8,7 +8,7 @@
 //! - Reading a label changes nothing in the bucket. Attributes that come from a label alone stay out of the index,
 //!   until somebody changes them.
 
-use super::{AttributeEntry, Basis, Outgoing, Stamp, Stamped, StoredEntry};
+use super::{AttributeEntry, Basis, Entry, Outgoing, Stamp, Stamped, StoredEntry};
 use crate::access::permissions::acl_in;
 use crate::{Entries, Metadata, Modes, State};
 use citius_wire::{ACCESS_ACL, AttributeChange, Attributes, Label, LabelAuthor, MountId, SYMLINK_MODE, narrow};
@@ -38,7 +38,7 @@ impl Entries {
 
     /// Returns the stamp of a path, if the path's entry has taken a label of this content into account.
     pub fn stamp_of_token(&self, mount: MountId, store_path: &str, token: &[u8]) -> Option<&Stamp> {
-        self.stamp(mount, store_path).filter(|stamp| stamp.token() == Some(token) && stamp.basis != Basis::Rename)
+        self.stamp(mount, store_path).filter(|stamp| stamp.has_label_of(token))
     }
 
     /// Whether a path has attributes that were recorded for another version of its object.
@@ -72,8 +72,14 @@ impl Entries {
 
 impl Modes<'_> {
     /// Returns the attributes of a path with the kind of a label, and with no more rights than the label gives.
-    fn with_label(self, mount: MountId, store_path: &str, label: &Label, is_replaced: bool) -> AttributeEntry {
-        let indexed = self.entries.attributes(mount, store_path).filter(|own| !own.is_from_label);
+    fn with_label(
+        self,
+        (mount, store_path): (MountId, &str),
+        own: Option<&AttributeEntry>,
+        label: &Label,
+        is_replaced: bool,
+    ) -> AttributeEntry {
+        let indexed = own.filter(|own| !own.is_from_label);
         let mut own = indexed.cloned().unwrap_or_default();
         own.is_from_label = indexed.is_none();
         if is_replaced {
@@ -105,15 +111,15 @@ impl Modes<'_> {
 impl Metadata<'_> {
     /// The first path at or below `top` whose entry marks it as a symbolic link.
     pub fn first_link_in(self, mount: MountId, top: &str) -> Option<citius_wire::NamespacePath> {
-        let is_link = |entry: &super::Entry| {
+        let is_link = |(_, entry): &(&str, &Entry)| {
             entry.attributes.as_ref().is_some_and(|own| own.attributes.mode == Some(SYMLINK_MODE))
         };
         let found = if top.is_empty() {
-            self.entries.iter().find(|(of, _, entry)| *of == mount && is_link(entry)).map(|(_, path, _)| path.as_str())
+            self.entries.after(mount, "").find(is_link)
         } else {
-            self.entries.tree(mount, top).find(|(_, entry)| is_link(entry)).map(|(path, _)| path)
+            self.entries.tree(mount, top).find(is_link)
         };
-        self.tree.mounts.path_in(mount, found?)
+        self.tree.mounts.path_in(mount, found?.0)
     }
 
     /// Returns the attributes for the label of a file that is being written or uploaded. `closing` has those that its
@@ -124,16 +130,21 @@ impl Metadata<'_> {
 }
 
 impl State {
-    /// Makes the entry of a path count for an object, unless that has been replaced or is about to be.
-    pub(super) fn adopt_label(&mut self, mount: MountId, object: &LabelledObject) {
+    /// Returns an entry that counts for an object, or `None` if `entry` does so already, or if the object has been
+    /// replaced or is about to be.
+    pub(super) fn with_object(&self, mount: MountId, entry: Entry, object: &LabelledObject) -> Option<Entry> {
         let LabelledObject { ref path, ref token, modified_ms, ref label, ref stamp } = *object;
         let is_settled = self.mounts.path_in(mount, path).is_some_and(|path| {
             self.tree().file_at(&path).is_none() && self.tree().resolve(&path).is_ok_and(|found| !found.is_changing)
         });
-        let is_known = self.entries.stamp_of_version(mount, path, token, modified_ms).is_some();
-        let is_outdated = self.entries.stamp(mount, path) != stamp.as_ref();
-        if !is_settled || is_known || is_outdated || !self.entries.may_have_attributes(mount, path) {
-            return;
+        let is_known = entry.stamp.as_ref().is_some_and(|own| own.has_label_of(token) && own.covers(modified_ms));
+        let is_outdated = entry.stamp.as_deref() != stamp.as_ref();
+        if !is_settled
+            || is_known
+            || is_outdated
+            || entry.attributes.is_none() && !self.entries.has_room_for_attributes()
+        {
+            return None;
         }
         // A rename has kept the time of this version, and somebody may have set another one since.
         let is_replaced = stamp.as_ref().is_some_and(|old| old.token() != Some(token) || !old.covers(modified_ms));
@@ -143,9 +154,9 @@ impl State {
             let is_unchanged = label.author == LabelAuthor::Citius { is_narrowed: false };
             let mode = if is_unchanged { None } else { label.attributes.mode };
             let only_mode = Label { attributes: Attributes::of_mode(mode), ..Label::default() };
-            self.modes().with_label(mount, path, &only_mode, false)
+            self.modes().with_label((mount, path), entry.attributes.as_deref(), &only_mode, false)
         } else {
-            self.modes().with_label(mount, path, label, is_replaced)
+            self.modes().with_label((mount, path), entry.attributes.as_deref(), label, is_replaced)
         };
         if own.attributes.modified.is_none() && label.attributes.modified.is_some() && !is_own_content {
             own.attributes.modified = label.attributes.modified;
@@ -158,16 +169,19 @@ impl State {
             basis: if is_own_content { Basis::Write } else { Basis::Label },
             is_guarded: label.guards(),
         };
-        self.entries.change_in_log(mount, path, |entry| {
-            (entry.attributes, entry.stamp) = (Some(Box::new(own)), Some(Box::new(stamp)));
-        });
+        Some(Entry { attributes: Some(Box::new(own)), stamp: Some(Box::new(stamp)), ..entry })
     }
 
     /// Applies the keys of other programs in the metadata with which a client of the S3 endpoint has written a file.
     pub(super) fn apply_foreign_label(&mut self, mount: MountId, store_path: &str, metadata: &[(String, String)]) {
         let Some(label) = Label::read_foreign(metadata).filter(|label| !label.is_empty()) else { return };
         if self.entries.is_bucket(mount) && self.entries.may_have_attributes(mount, store_path) {
-            let own = Box::new(self.modes().with_label(mount, store_path, &label, false));
+            let own = Box::new(self.modes().with_label(
+                (mount, store_path),
+                self.entries.attributes(mount, store_path),
+                &label,
+                false,
+            ));
             self.entries.change_in_log(mount, store_path, |entry| entry.attributes = Some(own));
         }
     }

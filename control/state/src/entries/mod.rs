@@ -23,6 +23,7 @@
 //! - `on_files` tracks the attributes that a file-system under-store keeps on its own files.
 //! - `stamps` records the true modification times of files and directories in a bucket.
 //! - `labels` reconciles an entry with what the object in a bucket says about itself.
+//! - `learned` holds what the leader has read from buckets, outside the log.
 //! - `stored` tracks which attributes must still be written to a bucket.
 //! - `properties` handles the object metadata and tags of file versions and directories.
 //! - `terms` handles the precondition of a write, and the metadata that takes effect with its content.
@@ -34,6 +35,7 @@ mod attributes;
 mod cache_rules;
 mod hard_links;
 mod labels;
+mod learned;
 mod on_files;
 mod properties;
 mod records;
@@ -235,8 +237,7 @@ impl Entries {
     /// Whether any path below a directory has metadata in the replicated state. `prefix` is the directory's path with a
     /// trailing slash.
     pub fn has_below(&self, mount: MountId, prefix: &str) -> bool {
-        let next = self.by_mount.get(&mount).and_then(|entries| entries.iter_after(prefix).next());
-        next.is_some_and(|(path, _)| path.starts_with(prefix))
+        self.after(mount, prefix).next().is_some_and(|(path, _)| path.starts_with(prefix))
     }
 
     pub(crate) fn validate_with(&self, mounts: &Mounts, jobs: &Jobs) {

@@ -141,7 +141,7 @@ impl Entries {
             Scope::Above(paths) => {
                 let above = paths.iter().flat_map(|path| path.match_indices('/').map(|(end, _)| &path[..end]));
                 for path in above.chain([""]) {
-                    let entry = other.get(mount, path).cloned().unwrap_or_default();
+                    let entry = other.logged(mount, path).cloned().unwrap_or_default();
                     self.change_in_log(mount, path, |own| *own = entry);
                 }
             }

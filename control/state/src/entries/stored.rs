@@ -1,8 +1,8 @@
 //! A bucket has an *index* for each directory whose entries have attributes: a hidden object, also called its attribute
-//! object. The replicated state is a write-back cache of the indexes.
+//! object. The replicated state is a write-back cache of the entries that changes have needed; reads leave theirs in `learned`.
 //!
 //! ```text
-//!  attribute object ──Load──▶ entries ──any command──▶ unstored ──Stored──▶ entries ──Evict──▶ attribute object
+//!  index ──▶ learned ──Load──▶ entries ──any command──▶ unstored ──Stored──▶ entries ──Evict──▶ index
 //! ```
 //! Invariants:
 //! - The leader loads a directory's attribute object before it shows or changes the attributes of a child. The loaded
@@ -77,6 +77,17 @@ impl Entry {
         let of_attributes = self.attributes.as_deref().map(AttributeEntry::to_stored).unwrap_or_default();
         Some(StoredEntry { stamp: self.stamp.as_deref().cloned(), ..of_attributes })
             .filter(|stored| *stored != StoredEntry::default())
+    }
+
+    /// Replaces the attributes and the stamp with those that were read from a bucket.
+    pub(super) fn set_stored(&mut self, stored: Option<&StoredEntry>) {
+        let mut attributes = Box::new(stored.map(AttributeEntry::of_stored).unwrap_or_default());
+        if let Some(earlier) = &self.attributes {
+            attributes.inherit_ttl_owner(earlier);
+            attributes.account = earlier.account;
+        }
+        (self.attributes, self.rival) = (Some(attributes), None);
+        self.stamp = stored.and_then(|stored| stored.stamp.clone()).map(Box::new);
     }
 
     /// Returns what the index has to say about a path.
@@ -163,26 +174,32 @@ impl Entries {
         self.buckets.contains_key(&mount)
     }
 
-    /// The number of paths in a mount that have attributes or a recorded modification time.
+    /// The number of paths in a mount that have attributes or a recorded modification time in the log.
     pub fn described_paths(&self, mount: MountId) -> usize {
         self.indexes().described_paths.get(&mount).copied().unwrap_or(0)
     }
 
     /// Returns the directories of a mount whose index cannot be read, with the reason.
     pub fn unreadable_indexes(&self, mount: MountId) -> impl Iterator<Item = (&String, &String)> {
-        self.buckets.get(&mount).into_iter().flat_map(|bucket| &bucket.unreadable)
+        let learned = self.learned.of(mount).into_iter().flat_map(|bucket| &bucket.unreadable);
+        let logged = self.buckets.get(&mount).into_iter().flat_map(|bucket| &bucket.unreadable);
+        logged.chain(learned.filter_map(|(directory, reason)| Some((directory, reason.as_ref()?))))
     }
 
-    /// Returns a directory at or above a path whose index cannot be read, so that the path's rights are unknown.
-    pub fn unreadable_index_over<'a>(&self, mount: MountId, store_path: &'a str) -> Option<&'a str> {
-        let unreadable = &self.buckets.get(&mount).filter(|bucket| !bucket.unreadable.is_empty())?.unreadable;
-        let mut upwards = core::iter::successors(Some(store_path), |at| (!at.is_empty()).then(|| split(at).0));
-        upwards.find(|directory| unreadable.contains_key(*directory))
+    /// Whether the index of a directory at or above a path cannot be read, so that the path's rights are unknown.
+    pub fn has_unreadable_index_over(&self, mount: MountId, store_path: &str) -> bool {
+        let (logged, learned) = (self.buckets.get(&mount), self.learned.of(mount));
+        let is_unreadable = |directory: &str| {
+            logged.is_some_and(|bucket| bucket.unreadable.contains_key(directory))
+                || learned.is_some_and(|bucket| bucket.unreadable.get(directory).is_some_and(Option::is_some))
+        };
+        self.unreadable_indexes(mount).next().is_some()
+            && core::iter::successors(Some(store_path), |at| (!at.is_empty()).then(|| split(at).0)).any(is_unreadable)
     }
 
     /// Whether the rights of a path, or of any path below it, are unknown because an index cannot be read.
     pub fn has_unreadable_index_around(&self, mount: MountId, top: &str) -> bool {
-        self.unreadable_index_over(mount, top).is_some()
+        self.has_unreadable_index_over(mount, top)
             || self.unreadable_indexes(mount).any(|(directory, _)| is_at_or_below(directory, top))
     }
 
@@ -294,10 +311,11 @@ impl Entries {
         Vec::from_iter(targets.map(|path| split(&path).0.to_owned()).collect::<BTreeSet<_>>())
     }
 
-    /// Returns the paths that sort after `store_path` and have attributes or a recorded modification time.
+    /// Returns the paths that sort after `store_path` and have attributes, a recorded modification time or a learned removal.
     pub fn described_after(&self, mount: MountId, store_path: &str) -> impl Iterator<Item = &str> {
-        let later = self.by_mount.get(&mount).into_iter().flat_map(move |entries| entries.iter_after(store_path));
-        later.filter(|(_, entry)| entry.is_described()).map(|(path, _)| path.as_str())
+        self.after(mount, store_path)
+            .filter(|(_, entry)| entry.is_described() || entry.is_empty())
+            .map(|(path, _)| path)
     }
 
     fn forget_unstored(&mut self, mount: MountId, directory: &str, is_stored: impl Fn(&str, u64) -> bool) {
@@ -313,10 +331,14 @@ impl Metadata<'_> {
         Entry::to_stored(self.entry_at(path)?)
     }
 
-    /// Whether the cached attributes of a directory's children may be evicted. They are kept if any path below the
-    /// directory has a pin, quota, TTL or write conflict. Users can list such paths, and the permissions of a path's
-    /// ancestors decide who sees it in those lists.
+    /// Whether the cached attributes of a directory's children may be evicted.
     pub fn may_evict(self, mount: MountId, directory: &str) -> bool {
+        !self.is_needed_by_log(mount, directory) && self.entries.unstored(mount, directory).is_none()
+    }
+
+    /// Whether the log has something at or below a path that is shown without asking the bucket: a name, or a pin, quota,
+    /// TTL or write conflict. The permissions of its ancestors decide who sees it.
+    pub(super) fn is_needed_by_log(self, mount: MountId, directory: &str) -> bool {
         let is_unused = self.tree.mounts.path_in(mount, directory).is_some_and(|path| {
             self.tree.namespace.find(&path).is_none()
                 && self.tree.resolve(&path).is_ok_and(|found| found.overlay == Overlay::None && !found.is_changing)
@@ -330,7 +352,7 @@ impl Metadata<'_> {
         ];
         let has_listed =
             first_listed.iter().flatten().any(|(own, path)| *own == mount && is_at_or_below(path, directory));
-        is_unused && !has_listed && self.entries.unstored(mount, directory).is_none()
+        !is_unused || has_listed
     }
 }
 
@@ -341,12 +363,14 @@ impl State {
         change: &BucketChange,
         now_ms: u64,
     ) -> Result<Reply, Failure> {
-        if self.mounts.get(mount).is_none() {
-            return Err(Failure::new(Status::Unavailable, "the mounts have just changed: try again"));
-        }
+        self.check_bucket_change(mount, change)?;
         match change {
             BucketChange::Recognize => self.entries.recognize_bucket(mount),
-            BucketChange::Load(entries) => self.load_entries(mount, entries)?,
+            BucketChange::Load(entries) => entries.iter().for_each(|(path, stored)| {
+                let entry = self.entries.get(mount, path).cloned().unwrap_or_default();
+                let entry = self.with_index(mount, path, entry, stored.as_ref());
+                self.entries.change_in_log(mount, path, |own| *own = entry);
+            }),
             BucketChange::Keep(path) => {
                 self.entries.change_in_log(mount, path, |entry| {
                     entry.attributes.iter_mut().for_each(|own| own.is_from_label = false);
@@ -373,7 +397,12 @@ impl State {
             BucketChange::Copied(files) => {
                 files.iter().for_each(|file| self.entries.stamp_copy(mount, file, self.time_of_day_ms(now_ms)))
             }
-            BucketChange::Labels(objects) => objects.iter().for_each(|object| self.adopt_label(mount, object)),
+            BucketChange::Labels(objects) => objects.iter().for_each(|object| {
+                let entry = self.entries.get(mount, &object.path).cloned().unwrap_or_default();
+                if let Some(entry) = self.with_object(mount, entry, object) {
+                    self.entries.change_in_log(mount, &object.path, |own| *own = entry);
+                }
+            }),
             BucketChange::Unreadable(directory, reason) => {
                 if let Some(bucket) = self.entries.buckets.get_mut(&mount) {
                     bucket.unreadable.remove(directory);
@@ -385,18 +414,30 @@ impl State {
         Ok(Reply::Done)
     }
 
-    fn load_entries(&mut self, mount: MountId, entries: &[(String, Option<StoredEntry>)]) -> Result<(), Failure> {
+    pub(super) fn check_bucket_change(&self, mount: MountId, change: &BucketChange) -> Result<(), Failure> {
+        if self.mounts.get(mount).is_none() {
+            return Err(Failure::new(Status::Unavailable, "the mounts have just changed: try again"));
+        }
+        let BucketChange::Load(entries) = change else { return Ok(()) };
         let loaded = || entries.iter().filter_map(|(_, stored)| stored.as_ref());
         loaded().try_for_each(StoredEntry::check)?;
-        self.entries.check_room_for(loaded())?;
-        entries.iter().for_each(|(path, stored)| self.load_entry(mount, path, stored.as_ref()));
-        Ok(())
+        if self.entries.has_room_to_load(loaded().count(), loaded().map(StoredEntry::extended_bytes).sum()) {
+            return Ok(());
+        }
+        Err(Failure::new(Status::NoSpace, "the masters have no room for further attributes"))
     }
 
-    fn load_entry(&mut self, mount: MountId, store_path: &str, stored: Option<&StoredEntry>) {
+    /// Merges the entry of a path with what its index has.
+    pub(super) fn with_index(
+        &self,
+        mount: MountId,
+        store_path: &str,
+        mut entry: Entry,
+        stored: Option<&StoredEntry>,
+    ) -> Entry {
         let (directory, name) = split(store_path);
         let changed = self.entries.unstored(mount, directory).and_then(|unstored| unstored.change_of(name));
-        let own = self.entries.get(mount, store_path).and_then(Entry::to_stored).unwrap_or_default();
+        let own = entry.to_stored().unwrap_or_default();
         let path = self.mounts.path_in(mount, store_path);
         let is_pending = path.as_ref().is_some_and(|path| self.tree().file_at(path).is_some());
         let is_new = path.is_some_and(|path| {
@@ -406,11 +447,11 @@ impl State {
         let token = stored.and_then(StoredEntry::token);
         if is_new {
             let rival = stored.filter(|_| token.is_some()).cloned().map(Box::new);
-            return self.entries.change_in_log(mount, store_path, |entry| entry.rival = rival);
+            return Entry { rival, ..entry };
         }
         // Citius 0.1.0 stored automatic times too. Those in the log are newer.
         if own.stamp.is_some() && !own.has_attributes() && stored.is_some_and(|stored| !stored.has_attributes()) {
-            return;
+            return entry;
         }
         let has_other_content = is_pending || changed.is_some() && own.token().is_some_and(|own| Some(own) != token);
         let merged = match changed {
@@ -420,6 +461,7 @@ impl State {
             Some(changed) => Some(own.merged(changed, stored.cloned().unwrap_or_default())),
             None => stored.cloned(),
         };
-        self.entries.set_stored(mount, store_path, merged.as_ref());
+        entry.set_stored(merged.as_ref());
+        entry
     }
 }

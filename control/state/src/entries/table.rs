@@ -7,6 +7,7 @@
 //! - The indexes follow from the entries. Only [`Indexes::add`] and [`Indexes::remove`] change them.
 
 use super::hard_links::LinkGroups;
+use super::learned::Learned;
 use super::stored::Bucket;
 use super::{AttributeEntry, Entry, Extent, Rule, StoredEntry, TtlEntry};
 use crate::cow::CowMap;
@@ -16,7 +17,7 @@ use std::collections::BTreeMap;
 /// A mount, and a path relative to it.
 pub(crate) type MountPath = (MountId, String);
 
-/// All entries, by mount and by the path in it.
+/// All entries, by mount and by the path in it. Outside of commands, queries also see those that the leader has learned.
 #[derive(Default)]
 pub struct Entries {
     pub(super) by_mount: BTreeMap<MountId, CowMap<Entry>>,
@@ -28,6 +29,7 @@ pub struct Entries {
     /// How often the command that is being applied has removed or moved pins or quotas. Each time, workers need a new
     /// view.
     pub(crate) rule_changes: usize,
+    pub(crate) learned: Learned,
     indexes: Indexes,
 }
 
@@ -141,7 +143,24 @@ impl Entries {
     }
 
     pub(crate) fn get(&self, mount: MountId, path: &str) -> Option<&Entry> {
+        self.learned_at(mount, path).map(|learned| &learned.entry).or_else(|| self.logged(mount, path))
+    }
+
+    pub(super) fn logged(&self, mount: MountId, path: &str) -> Option<&Entry> {
         self.by_mount.get(&mount)?.get(path)
+    }
+
+    /// The entries whose paths sort after `path`.
+    pub(super) fn after(&self, mount: MountId, path: &str) -> impl Iterator<Item = (&str, &Entry)> + use<'_> {
+        let logged = self.by_mount.get(&mount).map(|entries| entries.iter_after(path)).into_iter().flatten();
+        let learned = self.learned.of(mount).map(|bucket| bucket.paths.iter_after(path)).into_iter().flatten();
+        let mut logged = logged.map(|(path, entry)| (path.as_str(), entry)).peekable();
+        let mut learned = learned.map(|(path, learned)| (path.as_str(), &learned.entry)).peekable();
+        core::iter::from_fn(move || {
+            let Some(&(next, _)) = learned.peek() else { return logged.next() };
+            logged.next_if(|(path, _)| *path == next);
+            logged.next_if(|(path, _)| *path < next).or_else(|| learned.next())
+        })
     }
 
     pub(crate) fn attributes(&self, mount: MountId, path: &str) -> Option<&AttributeEntry> {
@@ -150,34 +169,32 @@ impl Entries {
 
     /// Whether any path below `top` has attributes. `top` is not the root of the mount.
     pub(crate) fn has_attributes_below(&self, mount: MountId, top: &str) -> bool {
-        self.indexes.attributed_paths.contains_key(&mount)
+        self.has_attributes(mount)
             && self.tree(mount, top).any(|(path, entry)| path != top && entry.attributes.is_some())
     }
 
     /// The entries at and below a path that is not the root of the mount.
     pub(super) fn tree<'a>(&'a self, mount: MountId, top: &'a str) -> impl Iterator<Item = (&'a str, &'a Entry)> {
         let prefix = format!("{top}/");
-        let later = self.by_mount.get(&mount).map(|entries| entries.iter_after(&prefix)).into_iter().flatten();
-        let below = later.take_while(move |(path, _)| path.starts_with(&prefix));
-        self.get(mount, top).map(|entry| (top, entry)).into_iter().chain(below.map(|(path, entry)| (&**path, entry)))
+        let below = self.after(mount, &prefix).take_while(move |(path, _)| path.starts_with(&prefix));
+        self.get(mount, top).map(|entry| (top, entry)).into_iter().chain(below)
     }
 
     /// Returns the entries of a directory's direct children. For the root of a mount, the root's own entry is included.
     pub(super) fn children(&self, mount: MountId, directory: &str) -> impl Iterator<Item = (&str, &Entry)> {
-        let entries = self.by_mount.get(&mount);
         let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
         let root = self.get(mount, "").filter(|_| directory.is_empty()).map(|entry| ("", entry));
-        let mut later = entries.map(|entries| entries.iter_after(&prefix));
+        let mut later = self.after(mount, &prefix);
         root.into_iter().chain(core::iter::from_fn(move || {
             loop {
-                let (path, entry) = later.as_mut()?.next().filter(|(path, _)| path.starts_with(&prefix))?;
+                let (path, entry) = later.next().filter(|(path, _)| path.starts_with(&prefix))?;
                 match path[prefix.len()..].find('/') {
-                    None => return Some((path.as_str(), entry)),
+                    None => return Some((path, entry)),
                     // Skips the whole subdirectory by seeking past the greatest name that it could contain.
                     Some(end) => {
                         let last_name = char::MAX.to_string().repeat(NAME_BYTES_MAX.div_ceil(char::MAX.len_utf8()));
                         let last_below = [&path[..=prefix.len() + end], &last_name].concat();
-                        later = entries.map(|entries| entries.iter_after(&last_below));
+                        later = self.after(mount, &last_below);
                     }
                 }
             }
@@ -213,15 +230,7 @@ impl Entries {
     /// Replaces a path's attributes and recorded modification time with those read from its bucket, without marking
     /// them for write-back.
     pub(super) fn set_stored(&mut self, mount: MountId, path: &str, stored: Option<&StoredEntry>) {
-        self.change_in_log(mount, path, |entry| {
-            let mut attributes = Box::new(stored.map(AttributeEntry::of_stored).unwrap_or_default());
-            if let Some(earlier) = &entry.attributes {
-                attributes.inherit_ttl_owner(earlier);
-                attributes.account = earlier.account;
-            }
-            (entry.attributes, entry.rival) = (Some(attributes), None);
-            entry.stamp = stored.and_then(|stored| stored.stamp.clone()).map(Box::new);
-        });
+        self.change_in_log(mount, path, |entry| entry.set_stored(stored));
     }
 
     /// Returns the entry in the form that an index stores, or `None` if there is nothing to store or the mount is not a
@@ -273,12 +282,14 @@ impl Entries {
     }
 
     fn add(&mut self, mount: MountId, path: String, entry: Entry) {
+        self.learned.note_change(mount, &path);
         self.indexes.add(mount, &path, &entry);
         self.by_mount.entry(mount).or_default().insert(path, entry);
     }
 
     fn remove(&mut self, mount: MountId, path: &str) -> Option<Entry> {
         let entry = self.by_mount.get_mut(&mount)?.remove(path)?;
+        self.learned.note_change(mount, path);
         self.indexes.remove(mount, path, &entry);
         self.forget_if_empty(mount);
         Some(entry)
@@ -298,7 +309,10 @@ impl Entries {
 
     fn remove_tree(&mut self, mount: MountId, top: &str) -> Vec<(String, Entry)> {
         let removed = self.by_mount.get_mut(&mount).map(|entries| entries.remove_tree(top)).unwrap_or_default();
-        removed.iter().for_each(|(path, entry)| self.indexes.remove(mount, path, entry));
+        for (path, entry) in &removed {
+            self.learned.note_change(mount, path);
+            self.indexes.remove(mount, path, entry);
+        }
         self.forget_if_empty(mount);
         removed
     }

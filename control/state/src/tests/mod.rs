@@ -16,6 +16,7 @@ mod encryption;
 mod erasures;
 mod hard_links;
 mod jobs;
+mod learned;
 mod lineage;
 mod locks;
 mod names;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use citius_wire::{
-    ClientId, Failure, FileKey, LeaseGrant, NamespacePath, ObjectChange, Outcome, READ, RecallPoll, Recalls,
+    ClientId, Failure, FileKey, LeaseGrant, MountId, NamespacePath, ObjectChange, Outcome, READ, RecallPoll, Recalls,
     SESSION_TIMEOUT, SharedLimit, Usage,
 };
 use parking_lot::Mutex;
@@ -205,6 +205,16 @@ impl Leader {
         self.leases.recall(paths).await
     }
 
+    /// The same, for the objects whose labels are about to be learned.
+    pub(super) async fn recall_for_labels(&self, mount: MountId, change: &BucketChange) -> ChangeGuard<'_> {
+        let objects = if let BucketChange::Labels(objects) = change { &objects[..] } else { &[] };
+        let paths = self.state(|state| {
+            let paths = objects.iter().filter_map(|object| state.mounts().path_in(mount, &object.path));
+            paths.filter(|path| may_be_cached(state, path)).collect()
+        });
+        self.leases.recall(paths).await
+    }
+
     /// Recalls the metadata leases at, above and below a path that is about to change without a Raft log entry. Keep
     /// the returned guard until the change is done: it blocks new leases.
     pub(crate) async fn recall_for_path(&self, path: &NamespacePath) -> ChangeGuard<'_> {
@@ -273,9 +283,6 @@ fn changed_paths(state: &State, change: &Change, creates: &[Arc<Provisional>]) -
         },
         Change::Object(change) if let ObjectChange::SetProperties { path, version: Some(_), .. } = &**change => {
             named(path)
-        }
-        Change::Bucket(mount, change) if let BucketChange::Labels(objects) = &**change => {
-            objects.iter().filter_map(|object| state.mounts().path_in(*mount, &object.path)).collect()
         }
         Change::SetOnFile(set) => state.mounts().path_in(set.mount, &set.store_path).into_iter().collect(),
         Change::IntentBegin { action: Action::Link { from, to }, .. } => [named(from), named(to)].concat(),

@@ -1,0 +1,131 @@
+//! What reads learn from the labels and indexes of a bucket stays out of the log, and still keeps users out.
+
+use crate::bucket::Prefix;
+use crate::support::{Process, poll};
+use crate::users::mode;
+use citius_client::{Client, Config, CreateOptions, Endpoint, Status};
+
+const DIRECTORIES: [&str; 3] = ["a", "a/deep", "b"];
+const FILES: [(&str, u32); 3] = [("closed", 0o600), ("plain", 0o644), ("program", 0o755)];
+
+fn write(client: &Client, path: &str, content: &[u8], bits: u32) {
+    let options = CreateOptions { overwrite: true, parents: true, ..CreateOptions::default() };
+    let mut file = client.create_with(path, options, &mode(bits).into()).unwrap();
+    file.append(content).unwrap();
+    file.close().unwrap();
+}
+
+/// Lets a first cluster write the tree, and returns a second one that has mounted the bucket at `/data`.
+fn cluster_on_written(prefix: &Prefix, options: &[&str]) -> Process {
+    let first = Process::local(&[]);
+    prefix.mount_through(prefix.endpoint(), &first, "/data", options);
+    let client = first.client();
+    for directory in DIRECTORIES {
+        for (name, bits) in FILES {
+            write(&client, &format!("/data/{directory}/{name}"), name.as_bytes(), bits);
+        }
+    }
+    first.run(&["chmod", "700", "/data/a/deep"]);
+    first.run(&["persist", "/data"]);
+    let second = Process::local(&[]);
+    second.run(&["user", "add", "eve"]);
+    prefix.mount_through(prefix.endpoint(), &second, "/data", &[]);
+    second
+}
+
+fn log_index(cluster: &Process) -> u64 {
+    cluster.json(&["cluster"])["applied_index"].as_u64().unwrap()
+}
+
+fn client_of_eve(cluster: &Process) -> Client {
+    let token = cluster.client().issue_token("eve", "test", None).unwrap();
+    Client::connect(Endpoint::new(cluster.endpoint(), token), Config::default()).unwrap()
+}
+
+fn read(client: &Client, path: &str) -> Result<Vec<u8>, Status> {
+    client.read_files(&[path]).remove(0).map_err(|error| error.status())
+}
+
+/// Lists, stats and reads the whole tree. Returns the listing.
+fn read_all_without_logging(cluster: &Process) -> String {
+    let (admin, eve) = (cluster.client(), client_of_eve(cluster));
+    let before = log_index(cluster);
+    cluster.run(&["ls", "-lR", "/data"]);
+    for directory in DIRECTORIES {
+        assert_eq!(read(&eve, &format!("/data/{directory}/closed")), Err(Status::PermissionDenied));
+        for (name, bits) in FILES {
+            let path = format!("/data/{directory}/{name}");
+            assert_eq!(read(&admin, &path).unwrap(), name.as_bytes());
+            let shown = admin.stat(&path).unwrap().attributes.and_then(|attributes| attributes.mode);
+            assert_eq!(shown.unwrap_or(0o644), bits, "{path}");
+        }
+    }
+    assert_eq!(read(&eve, "/data/b/plain").unwrap(), b"plain");
+    let listing = cluster.text(&["ls", "-lR", "/data"]);
+    assert_eq!(log_index(cluster), before);
+    listing
+}
+
+#[test]
+fn reads_of_objects_with_labels_add_no_log_entry() {
+    let prefix = Prefix::new("labels-only");
+    let cluster = cluster_on_written(&prefix, &["--option", "attributes=masters"]);
+    let listing = read_all_without_logging(&cluster);
+    assert_eq!(listing.matches("-rw-------").count(), DIRECTORIES.len(), "{listing}");
+    assert!(!listing.contains("drwx------"), "no index has the mode of the directory: {listing}");
+}
+
+#[test]
+fn reads_of_directories_with_indexes_add_no_log_entry() {
+    let prefix = Prefix::new("labels-indexed");
+    let mut cluster = cluster_on_written(&prefix, &[]);
+    assert!(read_all_without_logging(&cluster).contains("drwx------"));
+    cluster.kill();
+    cluster.restart();
+    assert!(read_all_without_logging(&cluster).contains("drwx------"));
+}
+
+/// Only an index says that `deep` is private, and only the leader's memory has that index when the changes come.
+#[test]
+fn changes_keep_the_rights_that_reads_have_learned() {
+    let prefix = Prefix::new("labels-changed");
+    let mut cluster = cluster_on_written(&prefix, &[]);
+    read_all_without_logging(&cluster);
+    cluster.run(&["mv", "/data/a", "/data/moved"]);
+    cluster.run(&["chown", "admin", "/data/b/closed"]);
+    let assert_closed = |cluster: &Process| {
+        let eve = client_of_eve(cluster);
+        for path in ["/data/moved/deep/program", "/data/moved/closed", "/data/b/closed"] {
+            assert_eq!(read(&eve, path), Err(Status::PermissionDenied), "{path}");
+        }
+        assert_eq!(read(&eve, "/data/moved/program").unwrap(), b"program");
+    };
+    assert_closed(&cluster);
+    cluster.kill();
+    cluster.restart();
+    assert_closed(&cluster);
+    cluster.run(&["persist", "/data"]);
+    let third = prefix.local();
+    third.run(&["user", "add", "eve"]);
+    assert_closed(&third);
+}
+
+/// s3fs changes a mode in this way. Workers may have the content already, and would not see the new label.
+#[test]
+fn a_label_that_closes_known_content_outlasts_the_leader() {
+    let prefix = Prefix::new("labels-closed");
+    prefix.put("f", b"f".to_vec());
+    let mut cluster = prefix.local();
+    let shown_mode = |cluster: &Process| cluster.client().stat("/data/f").unwrap().attributes.and_then(|own| own.mode);
+    assert_eq!(shown_mode(&cluster), None);
+    let other = Process::local(&[]);
+    prefix.mount_through(prefix.endpoint(), &other, "/data", &["--option", "attributes=masters"]);
+    poll("the same content is private", || {
+        write(&other.client(), "/data/f", b"f", 0o600);
+        shown_mode(&cluster).filter(|bits| *bits == 0o600).ok_or_else(String::new)
+    });
+    cluster.kill();
+    cluster.restart();
+    let listing = cluster.text(&["ls", "-l", "/data"]);
+    assert!(listing.contains("-rw-------"), "{listing}");
+}
