@@ -1,4 +1,4 @@
-//! What reads learn from the labels and indexes of a bucket stays out of the log, and still keeps users out.
+//! Reads of the labels and indexes of a bucket add nothing to the log, and their rights still keep users out.
 
 use crate::bucket::Prefix;
 use crate::support::{Process, poll};

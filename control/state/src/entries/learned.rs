@@ -1,4 +1,4 @@
-//! What the leader has *learned* from the labels and indexes of buckets, and has not logged.
+//! Holds the entries that the leader has *learned* from the labels and indexes of buckets, and has not logged.
 //!
 //! ```text
 //!  label, index ──learn──▶ learned ──a command needs the path──▶ logged, before that command
@@ -17,7 +17,9 @@
 use super::table::MountPath;
 use super::{BucketChange, Entry, LabelledObject, StoredEntry, split};
 use crate::cow::CowMap;
-use crate::{AccessChange, Action, Change, Entries, ExchangeChange, JobChange, PendingChange, State};
+use crate::{
+    AccessChange, Action, Change, Entries, ExchangeChange, InFlight, JobChange, Metadata, PendingChange, State,
+};
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, ObjectChange, is_at_or_below};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -170,7 +172,7 @@ impl State {
             BucketChange::Load(entries) => {
                 for (path, stored) in entries {
                     self.revise(mount, &path, |learned| (learned.index, learned.label) = (Some(stored), None));
-                    urgent.extend(self.is_outdated_in_log(mount, &path).then_some(path));
+                    urgent.extend(self.metadata().is_outdated_in_log(mount, &path).then_some(path));
                 }
             }
             BucketChange::Labels(objects) => objects.into_iter().for_each(|object| self.learn_label(mount, object)),
@@ -224,17 +226,6 @@ impl State {
         }
     }
 
-    /// Whether a new leader could act on the wrong rights of a path, or store a removed entry again.
-    fn is_outdated_in_log(&self, mount: MountId, path: &str) -> bool {
-        let logged = self.entries.logged(mount, path).and_then(Entry::indexed);
-        let learned = self.entries.get(mount, path).and_then(Entry::indexed);
-        match (logged, learned) {
-            (Some(logged), Some(learned)) => logged.clone().with_rights_of(&learned) != logged,
-            (None, Some(learned)) => learned.attributes.has_rights() && self.metadata().is_needed_by_log(mount, path),
-            (logged, None) => logged.is_some(),
-        }
-    }
-
     /// Brings what is learned up to date with a command. `applied` is its change, unless that was refused.
     pub(crate) fn revise_learned(&mut self, applied: Option<&Change>) {
         match applied.filter(|_| !self.entries.learned.by_mount.is_empty()) {
@@ -269,19 +260,34 @@ impl State {
         if self.entries.learned.total(|bucket| bucket.count + bucket.unreadable.len()) == 0 {
             return Vec::new();
         }
-        let needed = Vec::from_iter(changes.flat_map(|change| self.paths_needed_by(change)));
+        let needed = Vec::from_iter(changes.flat_map(|change| self.in_flight().paths_needed_by(change)));
         self.entries.commands_to_log(needed.iter().filter_map(|(path, below)| {
             let (mount, store_path) = self.tree().locate_in_mount(path).ok()?;
             Some((mount.id, store_path, *below))
         }))
     }
+}
 
-    fn paths_needed_by(&self, change: &Change) -> Vec<(NamespacePath, Below)> {
+impl Metadata<'_> {
+    /// Whether a new leader could act on the wrong rights of a path, or store a removed entry again.
+    fn is_outdated_in_log(self, mount: MountId, path: &str) -> bool {
+        let logged = self.entries.logged(mount, path).and_then(Entry::indexed);
+        let learned = self.entries.get(mount, path).and_then(Entry::indexed);
+        match (logged, learned) {
+            (Some(logged), Some(learned)) => logged.clone().with_rights_of(&learned) != logged,
+            (None, Some(learned)) => learned.attributes.has_rights() && self.is_needed_by_log(mount, path),
+            (logged, None) => logged.is_some(),
+        }
+    }
+}
+
+impl InFlight<'_> {
+    fn paths_needed_by(self, change: &Change) -> Vec<(NamespacePath, Below)> {
         let named = |path: &str, below| Vec::from_iter(NamespacePath::parse(path).map(|path| (path, below)));
         let one = |path: &str| named(path, Below::Nothing);
         let of_file = |id: FileKey| {
-            let file = self.files.by_key(self.backlog.attempt(id).map_or(id, |(file, _)| file));
-            Vec::from_iter(file.map(|file| (self.tree().path_of(file), Below::Nothing)))
+            let file = self.tree.files.by_key(self.backlog.attempt(id).map_or(id, |(file, _)| file));
+            Vec::from_iter(file.map(|file| (self.tree.path_of(file), Below::Nothing)))
         };
         let of_action = |action: &Action| match action {
             Action::Mkdir { path, .. } => one(path),
@@ -335,7 +341,7 @@ impl State {
                     }
                     _ => return Vec::new(),
                 };
-                Vec::from_iter(self.mounts.path_in(*mount, path).map(|path| (path, below)))
+                Vec::from_iter(self.tree.mounts.path_in(*mount, path).map(|path| (path, below)))
             }
             other => other.continued_write().map_or_else(Vec::new, of_file),
         }

@@ -37,7 +37,7 @@ const UPLOAD_MS_MAX: u64 = 24 * 3_600_000;
 /// The capacity of `AllIndexes::checked`, in file versions.
 const CHECKED_VERSIONS_MAX: usize = 1 << 16;
 
-/// What the view knows of the indexes of all buckets.
+/// The known indexes of all buckets.
 #[derive(Default)]
 pub(crate) struct AllIndexes {
     buckets: RwLock<HashMap<MountId, Arc<BucketState>>>,
