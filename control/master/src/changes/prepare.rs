@@ -19,8 +19,8 @@ use crate::failure;
 use crate::namespace::batch_cache::{BatchCache, Directory};
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found};
 use crate::state::{Action, Change, Overlay, PendingChange, PriorVersions, State};
-use crate::stored_attributes::{SeenFile, Use};
-use crate::view::{AgeLimit, FoundFile, Likely};
+use crate::stored_attributes::Use;
+use crate::view::{AgeLimit, FoundFile, Likely, SeenFile};
 
 impl Intents {
     /// Validates a mkdir and returns the change to log.

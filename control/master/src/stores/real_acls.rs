@@ -14,8 +14,7 @@ use parking_lot::Mutex;
 
 use super::folder_permissions::{FolderPermissions, Names};
 use super::table::Mounted;
-use crate::bounded::BoundedLru;
-use crate::view::{AgeLimit, Found, Tolerance};
+use crate::view::{AgeLimit, BoundedLru, Found, Tolerance};
 
 /// Limit for the different ACLs of one mount whose names are kept. It is far more than the requests in progress need.
 const ACLS_MAX: usize = 1 << 12;

@@ -1,13 +1,13 @@
 //! Attributes that users have set: owner, group, mode, times and extended attributes.
 
-use super::{CLOCK_SKEW_MS_MAX, StoredEntry};
-use crate::access::permissions::{ACL_NAMES, RESERVED_ATTRIBUTE_PREFIX, TTL_OWNER};
+use super::StoredEntry;
+use crate::access::permissions::TTL_OWNER;
 use crate::command::Reply;
 use crate::writes::claimed_failure;
 use crate::{Entries, Mounts, State};
 use citius_wire::{
-    Account, Acl, Added, Attributes, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath, SYMLINK_MODE,
-    SharedLimit, Status, Time,
+    Account, Added, Attributes, CLOCK_SKEW_MS_MAX, EXTENDED_BYTES_MAX, ExtendedChange, Failure, MountId, NamespacePath,
+    SYMLINK_MODE, SharedLimit, Status, Time,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -167,67 +167,27 @@ impl AttributeEntry {
     }
 }
 
-impl StoredEntry {
-    /// Whether the mode or an ACL may keep some user from reading the path, or from passing through it.
-    pub fn is_private(&self) -> bool {
-        self.attributes.mode.is_some_and(lacks_rights)
-            || self.extended.iter().any(|(name, _)| ACL_NAMES.contains(&&**name))
-    }
-
-    /// Whether the path is a symbolic link.
-    pub fn is_link(&self) -> bool {
-        self.attributes.mode == Some(SYMLINK_MODE)
-    }
-
-    pub(super) fn extended_bytes(&self) -> usize {
-        self.extended.iter().map(|(name, value)| name.len() + value.len()).sum()
-    }
-
-    /// Checks values that have come from a bucket.
-    ///
-    /// # Errors
-    /// `InvalidArgument` for anything that no command of a user could have set.
-    pub fn check(&self) -> Result<(), Failure> {
-        let invalid = |text: &str| Err(Failure::invalid(text));
-        self.attributes.check()?;
-        let stamp_ms = self.stamp.as_ref().map(|stamp| stamp.modified_ms.max(stamp.stamped_ms));
-        Attributes { modified: stamp_ms.max(self.time_valid_until_ms).map(Time::from_ms), ..Attributes::default() }
-            .check()?;
-        if self.extended_bytes() > EXTENDED_BYTES_MAX || !self.extended.is_sorted_by(|one, next| one.0 < next.0) {
-            return invalid("the extended attributes are too long, or not sorted");
-        }
-        for (name, value) in self.extended.iter().filter(|(name, _)| name.starts_with(RESERVED_ATTRIBUTE_PREFIX)) {
-            let is_acl = str::from_utf8(value).is_ok_and(|text| text.parse::<Acl>().is_ok());
-            // An ACL without a mode would be ignored.
-            if !ACL_NAMES.contains(&&**name) || !is_acl || self.attributes.mode.is_none() {
-                return invalid("an ACL is invalid, or has no mode");
-            }
-        }
-        Ok(())
-    }
-}
-
 impl Entries {
-    /// The number of paths of a mount that have attributes.
+    /// The number of paths of a mount that have attributes in the log.
     pub fn attributed_paths_of(&self, mount: MountId) -> usize {
         self.indexes().attributed_paths.get(&mount).copied().unwrap_or(0)
     }
 
-    /// Checks that attributes loaded from a bucket fit within the limits of the replicated state.
-    pub(super) fn check_room_for<'a>(&self, entries: impl Iterator<Item = &'a StoredEntry>) -> Result<(), Failure> {
-        let (paths, bytes) = entries.fold((0, 0), |(paths, bytes), entry| (paths + 1, bytes + entry.extended_bytes()));
-        if self.attributed_paths() + paths <= ATTRIBUTED_PATHS_MAX
-            && self.indexes().extended_bytes() + bytes <= ALL_EXTENDED_BYTES_MAX
-        {
-            return Ok(());
-        }
-        Err(Failure::new(Status::NoSpace, "the masters have no room for further attributes"))
+    /// Whether there is room for more attributes from a bucket.
+    pub(super) fn has_room_to_load(&self, paths: usize, extended_bytes: usize) -> bool {
+        self.attributed_paths() + self.learned.total(|bucket| bucket.count) + paths <= ATTRIBUTED_PATHS_MAX
+            && self.extended_bytes() + extended_bytes <= ALL_EXTENDED_BYTES_MAX
     }
 
-    /// Whether any path of a mount has attributes.
+    /// The size of all extended attributes and ACLs.
+    pub(crate) fn extended_bytes(&self) -> usize {
+        self.indexes().extended_bytes() + self.learned.total(|bucket| bucket.extended_bytes)
+    }
+
+    /// Whether any path of a mount may have attributes.
     #[inline]
     pub fn has_attributes(&self, mount: MountId) -> bool {
-        self.indexes().attributed_paths.contains_key(&mount)
+        self.indexes().attributed_paths.contains_key(&mount) || self.learned_paths(mount) > 0
     }
 
     /// The extended attributes of a path, sorted by name.
@@ -380,12 +340,6 @@ impl State {
         );
         Err(Failure::new(Status::NoSpace, text))
     }
-}
-
-/// Whether a mode keeps some user from reading a path, or from passing through it.
-pub(super) fn lacks_rights(mode: u32) -> bool {
-    let owners = ((mode >> 6) & 0o5) | 0o4;
-    (mode >> 3) & mode & owners != owners
 }
 
 /// Whether two times are equal, or one is the other truncated to whole seconds. Some object stores report milliseconds
