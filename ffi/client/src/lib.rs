@@ -111,9 +111,11 @@ pub use citius_wire::{
     units::{block_count, block_length, parse_size},
 };
 
-/// Single connections and the limits of this process, for servers and for tools that measure or probe them.
+/// Single connections, the limits of this process and the planner of read-ahead, for servers and for tools that measure or probe them.
 pub mod raw {
     pub use crate::blocking::raw::Connection;
+    pub use crate::read::ahead::method::{BlockRead, ReadMethod};
+    pub use crate::read::ahead::planner::{Conditions, Outlook, Plan, Planner};
     pub use citius_rpc::{Address, Deadline, Fault, installed_memory, memory_budget, usable_memory};
     pub use citius_wire as wire;
 }

@@ -8,7 +8,7 @@ use crate::mapped::blocks::Slot;
 use crate::mapped::mapping::{MapError, MappedBlock};
 use crate::mapped::view::View;
 use crate::read::ahead::method::{BlockRead, MAP_BYTES_MIN, ReadMethod};
-use crate::read::ahead::{Outlook, Progress};
+use crate::read::ahead::planner::Outlook;
 use crate::read::dispatch::{Target, Tracked, dispatch};
 use crate::read::file::{BlockSpan, FileState};
 use crate::read::shard_requests::{MapRequest, ReadRequest};
@@ -113,7 +113,7 @@ impl FileState {
         let length = span.buffer.len() as u64;
         let (reads, read_bytes) = slot.count_read(length);
         let block_bytes = u64::from(version.block_length(span.index));
-        let read = BlockRead { block_bytes, length, progress: span.progress, reads, read_bytes };
+        let read = BlockRead { block_bytes, length, sequence_bytes: span.sequence_bytes, reads, read_bytes };
         let method = read.read_method();
         budget.is_block_late |= slot.is_late.get();
         if method == ReadMethod::Inline
@@ -123,7 +123,14 @@ impl FileState {
         {
             return Ok(None);
         }
-        let method = if budget.is_block_late { ReadMethod::MapIfComplete { completes: true } } else { method };
+        let method = match method {
+            _ if method.completes() && !self.try_complete(version, span.index, &read) => read.method_without_fetch(),
+            ReadMethod::CompleteAndMap if budget.is_block_late => ReadMethod::MapIfComplete { completes: true },
+            method => method,
+        };
+        if method == ReadMethod::Inline {
+            return Ok(None);
+        }
         if let ReadMethod::MapIfComplete { completes } = method {
             let mapped = self.map_if_complete(version, span.index, slot, budget.probe_deadline).await;
             if mapped.is_none() && completes {
@@ -222,20 +229,17 @@ impl FileState {
         let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else { return Ok(None) };
         let in_block = wanted.min(version.block_end(offset) - offset);
         // Judged as a first read, and not counted: the read that may follow counts itself.
-        let method = BlockRead {
-            block_bytes: u64::from(version.block_length(index)),
-            length: in_block,
-            progress: Progress::default(),
-            reads: 1,
-            read_bytes: in_block,
-        }
-        .read_method();
+        let block_bytes = version.block_length(index).into();
+        let read = BlockRead { block_bytes, length: in_block, sequence_bytes: 0, reads: 1, read_bytes: in_block };
+        let method = read.read_method();
         if method == ReadMethod::Inline || slot.is_unmappable.get() || !self.is_local(version, index, deadline).await? {
             return Ok(None);
         }
-        if method == ReadMethod::CompleteAndMap {
+        if method.completes() {
             self.note_read(version, &(offset..offset + in_block), Outlook::NeededUntil(offset + wanted));
-        } else if slot.block().is_none()
+        }
+        if !(method.completes() && self.try_complete(version, index, &read))
+            && slot.block().is_none()
             && self.map_if_complete(version, index, slot, self.client.deadline_after(PROBE_TIMEOUT)).await.is_none()
         {
             return Ok(None);

@@ -13,11 +13,13 @@ use crate::cluster::retry::{Retry, is_retryable};
 use crate::cluster::routes::Routes;
 use crate::config::{MEMBERSHIP_CHECK_INTERVAL, PIPELINE_MAX};
 use crate::error::Error;
+use crate::read::ahead::SLOW_READ_MIN;
 use crate::read::version::{ReadAccess, Version};
 use crate::stats::add;
 use citius_rpc::{Channel, Checkout, Deadline, Fault, Peer, Usage, race, yield_now};
 use citius_wire::{Access, Epoch, Failure, Handle, Owner, Persistence, Ring, Status, WorkerId};
 use core::pin::pin;
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -399,6 +401,9 @@ impl Attempt<'_> {
             let id = self.receive(channel, owner, expected, deadline).await?;
             self.routes.liveness(owner).note_reply();
             add(&self.version.missed_bytes, channel.miss().bytes);
+            if Duration::from_micros(channel.miss().wait_us) >= SLOW_READ_MIN {
+                self.version.has_waited.store(true, Ordering::Relaxed);
+            }
             let tracked = id.checked_sub(first_id).and_then(|index| requests.get_mut(usize::try_from(index).ok()?));
             let tracked = tracked.filter(|tracked| tracked.is_in_flight).ok_or(Fault::UNKNOWN_REPLY)?;
             tracked.is_in_flight = false;

@@ -20,7 +20,7 @@ use crate::mapped::reads::{MappedRead, TimeBudget};
 use crate::mapped::view::View;
 use crate::namespace::parse_path;
 use crate::prefetch::ReadHistory;
-use crate::read::ahead::{Outlook, Pattern, Progress};
+use crate::read::ahead::planner::{Outlook, Planner};
 use crate::read::dispatch::{Tracked, dispatch, no_worker_running};
 use crate::read::loads::load_blocks;
 use crate::read::shard_requests::{ReadRequest, Replies, ask_shards};
@@ -54,7 +54,7 @@ pub(crate) struct FileState {
     first: Version,
     /// This lock is held while the current version is replaced, or while the handle is pinned to it.
     version_lock: Mutex<()>,
-    pub(crate) pattern: Mutex<Pattern>,
+    pub(crate) planner: Mutex<Planner>,
     pub(crate) history: Mutex<ReadHistory>,
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct BlockSpan<'a> {
     /// Offset in the file, in bytes.
     pub(crate) offset: u64,
     pub(crate) buffer: &'a mut [u8],
-    pub(crate) progress: Progress,
+    pub(crate) sequence_bytes: u64,
 }
 
 impl AsyncClient {
@@ -125,8 +125,8 @@ impl AsyncFile {
     /// Creates a handle that initially reads the version `first`.
     pub(crate) fn from_version(client: &Arc<ClientInner>, first: Version) -> Self {
         let client = Arc::clone(client);
-        let (version_lock, pattern, history) = Default::default();
-        Self(Arc::new(FileState { client, first, version_lock, pattern, history }))
+        let (version_lock, planner, history) = Default::default();
+        Self(Arc::new(FileState { client, first, version_lock, planner, history }))
     }
 
     /// Length of the file in bytes.
@@ -652,8 +652,8 @@ impl FileState {
             total += count;
             let outlook = Outlook::NeededUntil(run.end);
             for (offset, buffer) in split_by_blocks(version, *offset, &mut buffer[..count]) {
-                let progress = self.note_read(version, &(offset..offset + buffer.len() as u64), outlook);
-                let span = BlockSpan { index: version.block_index(offset), offset, buffer, progress };
+                let sequence_bytes = self.note_read(version, &(offset..offset + buffer.len() as u64), outlook);
+                let span = BlockSpan { index: version.block_index(offset), offset, buffer, sequence_bytes };
                 let queued_before = requests.len();
                 self.read_span(version, span, &mut requests, &mut budget).await?;
                 if requests.len() == queued_before {

@@ -4,7 +4,7 @@
 use crate::config::READ_PIECE_BYTES;
 use crate::error::Error;
 use crate::mapped::view::View;
-use crate::read::ahead::Outlook;
+use crate::read::ahead::planner::Outlook;
 use crate::read::dispatch::{Tracked, dispatch};
 use crate::read::file::AsyncFile;
 use crate::read::shard_requests::ReadRequest;

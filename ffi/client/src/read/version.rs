@@ -30,6 +30,8 @@ pub(crate) struct Version {
     pub(crate) directory: DirectoryKey,
     /// Bytes that workers have fetched for this handle, and that no read has counted yet.
     pub(crate) missed_bytes: AtomicU64,
+    /// Whether a reply has told of a wait for a slow under-store, and the planner of read-ahead has not seen that yet.
+    pub(crate) has_waited: AtomicBool,
     pub(crate) info: FileInfo,
     pub(crate) properties: Properties,
     /// Says whether and how reads fill the cache. If the open did not specify it, the client's setting applies, or else
@@ -141,6 +143,7 @@ impl Version {
             path: path.clone(),
             directory: DirectoryKey::of(split(path.as_str()).0),
             missed_bytes: AtomicU64::new(0),
+            has_waited: AtomicBool::new(false),
             slots: SlotTable::new(opened.info.version, block_count),
             info: opened.info,
             properties: opened.properties,

@@ -2,10 +2,8 @@
 //!
 //! A block can be mapped only once its worker holds all of it, and most of it may still be in the under-store.
 //! Therefore the amount fetched beyond the request is proportional to the amount read: the rest of a block is fetched
-//! once a quarter of it was read. For sequential reads an eighth is enough.
-//! Random reads, and reads of only the start of a file, thus fetch little that they do not use.
+//! once a quarter of it was read, or an eighth in order, and only if the planner has the credit for it.
 
-use super::Progress;
 use citius_wire::units::wastes_pages;
 
 /// Mapping a block pays off once this many bytes are read in one call or in sequence.
@@ -31,21 +29,22 @@ pub(crate) fn wastes_memory(first_block_bytes: u32, reads: u32) -> bool {
 
 /// The facts that decide how one block is read.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct BlockRead {
+pub struct BlockRead {
     /// Length of the block.
-    pub(crate) block_bytes: u64,
+    pub block_bytes: u64,
     /// The number of bytes that this read needs from the block.
-    pub(crate) length: u64,
-    pub(crate) progress: Progress,
+    pub length: u64,
+    /// See [`Plan::sequence_bytes`](super::planner::Plan::sequence_bytes).
+    pub sequence_bytes: u64,
     /// Requests to the worker for this block so far, including this one.
-    pub(crate) reads: u32,
+    pub reads: u32,
     /// The total number of bytes in all requests for this block so far.
-    pub(crate) read_bytes: u64,
+    pub read_bytes: u64,
 }
 
 /// How to read a block that is not mapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadMethod {
+pub enum ReadMethod {
     /// Read through the socket.
     Inline,
     /// Map the block if its worker holds all of it; otherwise read through the socket.
@@ -57,6 +56,13 @@ pub(crate) enum ReadMethod {
     CompleteAndMap,
 }
 
+impl ReadMethod {
+    /// Whether the rest of the block is fetched, which needs credit.
+    pub fn completes(self) -> bool {
+        matches!(self, Self::CompleteAndMap | Self::MapIfComplete { completes: true })
+    }
+}
+
 impl BlockRead {
     /// Whether this read alone justifies fetching the rest of the block.
     pub(crate) fn is_large_part(&self) -> bool {
@@ -64,29 +70,29 @@ impl BlockRead {
     }
 
     /// Chooses between reading through the socket and mapping the block.
-    pub(crate) fn read_method(&self) -> ReadMethod {
+    pub fn read_method(&self) -> ReadMethod {
         let fetch_bytes_min = self.block_bytes.div_ceil(COMPLETE_DIVISOR);
-        let Progress { sequence_bytes, is_crowded } = self.progress;
-        let run_bytes = sequence_bytes.max(self.length);
+        let run_bytes = self.sequence_bytes.max(self.length);
         // Mapping a small file, or a short last block, does not pay if it is read only once.
         let is_large = run_bytes >= MAP_BYTES_MIN && self.block_bytes >= MAP_BYTES_MIN;
         if !is_large && self.reads < MAP_READS_MIN {
             return ReadMethod::Inline;
         }
-        let is_long_sequence = sequence_bytes >= self.block_bytes.div_ceil(SEQUENTIAL_COMPLETE_DIVISOR);
-        if !is_crowded && (is_long_sequence || self.is_large_part()) {
+        let is_long_sequence = self.sequence_bytes >= self.block_bytes.div_ceil(SEQUENTIAL_COMPLETE_DIVISOR);
+        if is_long_sequence || self.is_large_part() {
             return ReadMethod::CompleteAndMap;
         }
         // Ask for the rest of the block again after every further quarter, in case the earlier fetch was lost.
-        let completes =
-            !is_crowded && self.read_bytes / fetch_bytes_min > (self.read_bytes - self.length) / fetch_bytes_min;
-        // The worker may have the whole block by now, because of other readers. Check only after 4, 8, 16, ... reads,
-        // because each check costs a message.
-        if completes || self.reads.is_power_of_two() {
-            ReadMethod::MapIfComplete { completes }
-        } else {
-            ReadMethod::Inline
+        if self.read_bytes / fetch_bytes_min > (self.read_bytes - self.length) / fetch_bytes_min {
+            return ReadMethod::MapIfComplete { completes: true };
         }
+        self.method_without_fetch()
+    }
+
+    /// The worker may have the whole block by now, because of other readers. That is checked only after 1, 2, 4, ...
+    /// reads, because each check costs a message.
+    pub(crate) fn method_without_fetch(&self) -> ReadMethod {
+        if self.reads.is_power_of_two() { ReadMethod::MapIfComplete { completes: false } } else { ReadMethod::Inline }
     }
 }
 
@@ -103,10 +109,7 @@ mod tests {
         let pattern = |read: u32| BlockRead {
             block_bytes: BLOCK,
             length,
-            progress: Progress {
-                sequence_bytes: if is_sequential && read > 1 { u64::from(read) * length } else { 0 },
-                is_crowded: false,
-            },
+            sequence_bytes: if is_sequential && read > 1 { u64::from(read) * length } else { 0 },
             reads: read,
             read_bytes: u64::from(read) * length,
         };
@@ -135,13 +138,6 @@ mod tests {
             [(1, ReadMethod::MapIfComplete { completes: false })],
             "one read is no sequence"
         );
-    }
-
-    #[test]
-    fn a_crowded_reader_maps_only_a_block_that_is_there() {
-        let progress = Progress { sequence_bytes: 32 * MIB, is_crowded: true };
-        let read = BlockRead { block_bytes: BLOCK, length: 16 * MIB, progress, reads: 2, read_bytes: 32 * MIB };
-        assert_eq!(read.read_method(), ReadMethod::MapIfComplete { completes: false });
     }
 
     #[test]

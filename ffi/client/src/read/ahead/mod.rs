@@ -1,7 +1,8 @@
 //! Read-ahead within a file, shared by all client APIs. The client does the predicting, because a worker's shard sees
 //! only the reads of its own blocks.
 //!
-//! - `pattern` and `skips` decide which bytes to fetch ahead, and `shares` how many for each file. They do no I/O.
+//! - `planner` decides which bytes to fetch ahead, within the file's `credit` and its part of the memory (`shares`). They do
+//!   no I/O.
 //! - `method` decides whether a reader on the worker's host should wait for the whole block and map it. It does no I/O.
 //! - `map_queue` maps upcoming blocks in the background.
 //!
@@ -10,51 +11,29 @@
 //! Expected cost: read-ahead adds no work to a read of bytes that are already mapped and verified. Any other read takes
 //! one lock. A long sequential scan sends one prefetch request per 16 MiB.
 
+mod credit;
 pub(crate) mod map_queue;
 pub(crate) mod method;
-mod pattern;
+pub(crate) mod planner;
 pub(crate) mod shares;
-mod skips;
-
-pub(crate) use pattern::{Outlook, Pattern};
 
 use crate::mapped::mapping::Touch;
 use crate::read::dispatch::{ShardRequest, Tracked, dispatch};
 use crate::read::file::{AsyncFile, FileState};
 use crate::read::shard_requests::{load_at_owner, read_ahead};
 use crate::read::version::Version;
-use citius_wire::units::GRAIN_BYTES;
 use citius_wire::{LoadReason, Persistence, ReadType};
 use core::ops::Range;
-use pattern::{Forecast, Horizon};
+use core::sync::atomic::Ordering;
+use method::BlockRead;
+use planner::{Conditions, Outlook, Plan, STEP_BYTES_MIN};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The read-ahead of all files of a client is limited to the workers' memory divided by this number.
 const MEMORY_PARTS: u64 = 4;
-/// A read that takes at least this long counts as a wait for a slow under-store, where fetching ahead pays off.
+/// A wait of at least this long shows a slow under-store, where fetching ahead pays off.
 pub(crate) const SLOW_READ_MIN: Duration = Duration::from_millis(4);
-/// A window advances in steps of at least this size, because under-stores bill each request. `STEP_BYTES_MAX` is the
-/// largest request that a worker sends.
-const STEP_BYTES_MIN: u64 = 256 << 10;
-const STEP_BYTES_MAX: u64 = 16 << 20;
-/// A long window advances in about this many steps, because each step in flight takes a connection.
-const LONG_WINDOW_STEPS: u64 = 16;
-
-/// The size of the steps in which a window advances.
-fn step_of(window_bytes: u64) -> u64 {
-    let step = (window_bytes / 4).next_power_of_two().clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
-    step.max((window_bytes / LONG_WINDOW_STEPS).next_power_of_two())
-}
-
-/// How far a reader has come, which decides whether the rest of its block is fetched.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Progress {
-    /// The length in bytes of the sequential run that the read continues, or 0 if there is none.
-    pub(crate) sequence_bytes: u64,
-    /// Whether the read-ahead of other files has left no room for the whole block, whose beginning may be evicted by now.
-    pub(crate) is_crowded: bool,
-}
 
 impl AsyncFile {
     /// Asks the workers to prefetch a byte range in the background, unless the read type is `no-cache` or the file
@@ -66,59 +45,53 @@ impl AsyncFile {
 }
 
 impl FileState {
-    /// Records a read within one block, and starts read-ahead.
-    pub(crate) fn note_read(self: &Arc<Self>, version: &Version, read: &Range<u64>, outlook: Outlook) -> Progress {
+    /// Records a read within one block, and starts read-ahead. Returns [`Plan::sequence_bytes`].
+    pub(crate) fn note_read(self: &Arc<Self>, version: &Version, read: &Range<u64>, outlook: Outlook) -> u64 {
         if version.read_type == ReadType::NoCache || read.end - read.start == version.info.length {
-            return Progress::default();
+            return 0;
         }
         let index = version.block_index(read.start);
-        let now = || self.client.config.runtime.now();
-        let total_bytes = self.client.memory_bytes() / MEMORY_PARTS;
-        let mut pattern = self.pattern.lock();
-        let horizon = self.horizon(version, read, pattern.share_bytes.unwrap_or(total_bytes));
-        let Forecast { ahead, sequence_bytes } = pattern.record(read, outlook, horizon, now);
-        let room_bytes = horizon.near.min(horizon.far).saturating_sub(read.end);
-        let skipped = if version.may_prefetch { pattern.skips.record(read, room_bytes, now) } else { Vec::new() };
-        let is_remote_miss = sequence_bytes == 0 && version.may_prefetch && !version.is_mapped(index);
-        let wants_block = is_remote_miss && pattern.record_miss(read.start, index, version.info.length);
+        let at =
+            Conditions { has_waited: version.has_waited.swap(false, Ordering::Relaxed), ..self.conditions(version) };
+        let mut planner = self.planner.lock();
+        let Plan { ranges, advance, wants_block, sequence_bytes } =
+            planner.plan(read, outlook, &at, || self.client.config.runtime.now());
         if read.end >= version.info.length && sequence_bytes > 0 {
             self.client.read_ahead_shares.lock().leave(self);
-        } else if !ahead.is_empty() {
+        } else if !advance.is_empty() {
             // The part of the block that has been read counts too, because it is evicted only with the rest.
-            let block_start = u64::from(index) * horizon.block_bytes;
-            pattern.share_bytes = self.share(ahead.end.min(version.info.length) - block_start, total_bytes);
+            planner.share_bytes = self.share(advance.end - at.block(index.into()).start, at.memory_bytes);
         }
-        if pattern.share_bytes.is_some_and(|bytes| bytes < version.block_length(index).into()) {
-            pattern.crowded_block = Some(index);
-        }
-        let is_crowded = pattern.crowded_block == Some(index);
-        drop(pattern);
-        if wants_block {
+        drop(planner);
+        if wants_block && !version.is_mapped(index) {
             self.send_in_background(vec![load_at_owner(index, LoadReason::Speculative)], None);
         }
-        self.send_in_background(skipped.into_iter().flat_map(|range| requests_for(version, range)).collect(), None);
-        if !ahead.is_empty() {
-            // Do not memory-map upcoming blocks if the bytes are being streamed. The receiver may be slow, and the
-            // worker cannot evict a block while it is mapped.
-            if !matches!(outlook, Outlook::StreamedUntil(_)) {
-                self.map_blocks(version, index + 1, ahead.end.min(horizon.near));
-            }
-            self.send_in_background(requests_for(version, ahead.clone()), Some(ahead));
+        // Do not map upcoming blocks if the bytes are being streamed. The receiver may be slow, and the worker cannot
+        // evict a block while it is mapped.
+        if !advance.is_empty() && !matches!(outlook, Outlook::StreamedUntil(_)) {
+            self.map_blocks(version, index + 1, advance.end.min(at.block(u64::from(index) + at.blocks_ahead).end));
         }
-        Progress { sequence_bytes, is_crowded }
+        let requests = ranges.into_iter().flat_map(|range| requests_for(version, range)).collect();
+        self.send_in_background(requests, (!advance.is_empty()).then_some(advance));
+        sequence_bytes
     }
 
-    fn horizon(&self, version: &Version, read: &Range<u64>, share_bytes: u64) -> Horizon {
-        let blocks_ahead = u64::from(self.client.config.readahead_blocks);
-        let block_bytes = u64::from(version.info.block_bytes);
-        let near = (u64::from(version.block_index(read.start)) + 1 + blocks_ahead) * block_bytes;
-        // The size of the memory is 0 (unknown) until the client has fetched the list of workers.
-        let far = match share_bytes {
-            0 => near,
-            bytes if blocks_ahead == 0 => near.min(read.end + bytes),
-            bytes => read.end + bytes,
-        };
-        Horizon { near, far, block_bytes, is_behind_kernel: self.client.config.is_posix_mount() }
+    /// Whether the credit pays for the rest of a block, after this read.
+    pub(crate) fn try_complete(&self, version: &Version, index: u32, read: &BlockRead) -> bool {
+        read.length == read.block_bytes
+            || self.planner.lock().try_complete(index.into(), read.read_bytes, &self.conditions(version))
+    }
+
+    fn conditions(&self, version: &Version) -> Conditions {
+        Conditions {
+            file_bytes: version.info.length,
+            block_bytes: version.info.block_bytes.into(),
+            blocks_ahead: self.client.config.readahead_blocks.into(),
+            memory_bytes: self.client.memory_bytes() / MEMORY_PARTS,
+            is_behind_kernel: self.client.config.is_posix_mount(),
+            may_prefetch: version.may_prefetch,
+            has_waited: false,
+        }
     }
 
     /// Records the memory that this file's read-ahead needs. Returns its share of the memory, unless that is all of it.
@@ -134,8 +107,8 @@ impl FileState {
     #[inline]
     pub(crate) fn note_mapped_read(self: &Arc<Self>, version: &Version, read: Range<u64>, touch: Touch) {
         if touch == Touch::First {
-            let grain = GRAIN_BYTES as u64;
-            self.note_read(version, &(read.start / grain * grain..read.end.next_multiple_of(grain)), Outlook::Unknown);
+            let grains = credit::whole_grains(&read);
+            self.note_read(version, &(grains.start..grains.end.min(version.info.length)), Outlook::Unknown);
         }
     }
 
@@ -156,13 +129,13 @@ impl FileState {
         }
     }
 
-    /// Sends requests, which may be those for the range of a `forecast`.
+    /// Sends requests, which may be those for the `advance` of a window.
     fn send_in_background<R: ShardRequest + 'static>(
         self: &Arc<Self>,
         requests: Vec<Tracked<R>>,
-        forecast: Option<Range<u64>>,
+        advance: Option<Range<u64>>,
     ) {
-        let answered = move |file: &Self| forecast.iter().for_each(|range| file.pattern.lock().record_answer(range));
+        let answered = move |file: &Self| advance.iter().for_each(|range| file.planner.lock().record_answer(range));
         if requests.is_empty() {
             return answered(self);
         }
