@@ -12,6 +12,7 @@
 //! | `ratios` | the ratios, one function each, with their goals |
 //! | `compare` | the master beside that of another build |
 //! | `policies` | hit ratios of the eviction policies on traces, beside the optimum |
+//! | `read_ahead` | the costs of read-ahead on the traces of real programs |
 //! | `raw` | the baselines: memcpy, a blocking TCP server, an echo server, one GET, the log alone |
 //! | `citius` | the Citius side: the real program in a separate process, and its client |
 //! | `context` | settings shared by all ratios: rounds, cores, kind of page |
@@ -33,6 +34,7 @@ mod policies;
 mod pool;
 mod ratios;
 mod raw;
+mod read_ahead;
 mod report;
 
 use anyhow::{Context as _, Result, ensure};
@@ -61,6 +63,8 @@ enum Command {
     Compare(compare::CompareArgs),
     /// Replay traces through the eviction policies, and print their hit ratios by cache size beside the optimum.
     Policies(policies::PoliciesArgs),
+    /// Replay the reads of real programs through the planner of read-ahead, and print bytes, requests and waits.
+    ReadAhead,
     /// Measure the Python package and the jar on a bucket that is 20 ms away, beside boto3, pyarrow and S3A.
     #[command(disable_help_flag = true)]
     Distant {
@@ -103,6 +107,7 @@ fn main() -> Result<()> {
         Command::Ratios(args) => ratios(&args),
         Command::Compare(args) => compare::run(&args),
         Command::Policies(args) => policies::run(&args),
+        Command::ReadAhead => read_ahead::run(),
         Command::Distant { arguments } => distant(&arguments),
         Command::Serve(serve) => raw::serve(&serve),
     }
