@@ -2,10 +2,11 @@
 
 use crate::bucket::Prefix;
 use crate::cluster::worker;
-use crate::support::{Process, noise, poll};
-use citius_client::{Config, Local};
+use crate::support::{Process, flags, noise, poll};
+use citius_client::{Config, Local, interruptible};
 use citius_testbed::servers::CountingBucket;
 use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const FILES: usize = 1000;
@@ -78,6 +79,31 @@ fn parts_of_a_block_are_requested_in_parallel() {
     assert_eq!((bucket.gets(), bucket.group_timeouts()), (PARTS as u64, 0));
     assert!(local.run(&["cat", "/data/f"]) == bytes);
     assert_eq!(bucket.gets(), PARTS as u64, "the second read must come from memory");
+}
+
+/// Half of the memory may be in flight, which is one block of four requests.
+#[test]
+fn a_worker_drops_the_blocks_of_a_cancelled_load_that_have_not_begun() {
+    static IS_CANCELLED: AtomicBool = AtomicBool::new(false);
+    let bucket = CountingBucket::start(vec![0; 192 << 20].into()).unwrap();
+    let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=128MiB"]);
+    let (spec, options) = (bucket.mount(), flags(&bucket.mount()));
+    local.run(&Vec::from_iter(
+        ["mount", "add", "/data", &spec.uri].into_iter().chain(options.iter().map(String::as_str)),
+    ));
+    let client = local.client();
+    let [cancelled, later] = ["/data/a", "/data/b"].map(|path| client.open(path).unwrap());
+    bucket.answer_in_groups_of(5);
+    std::thread::scope(|scope| {
+        scope.spawn(|| interruptible(|| IS_CANCELLED.load(Ordering::Relaxed), || cancelled.load().unwrap_err()));
+        poll("the first block is requested", || if bucket.gets() >= 4 { Ok(()) } else { Err(String::new()) });
+        IS_CANCELLED.store(true, Ordering::Relaxed);
+    });
+    // The fifth request releases the others. The later load then waits behind all that is left of the cancelled one.
+    cancelled.read_exact_at(&mut [0], 191 << 20).unwrap();
+    bucket.answer_in_groups_of(1);
+    later.load().unwrap();
+    assert!(bucket.gets() < 4 + 1 + 12 + 4, "{} requests are one more block", bucket.gets());
 }
 
 /// Files that a dying worker was loading are loaded by the others, and files that it had loaded are not counted twice.

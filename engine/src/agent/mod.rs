@@ -12,6 +12,7 @@ mod group_commit;
 mod handover;
 mod headers;
 mod holders;
+mod loads;
 mod master;
 mod peers;
 mod persist;
@@ -89,6 +90,7 @@ pub(crate) struct SharedWorkerState {
     pub(crate) master: MasterClient,
     pub(crate) publisher: Publisher,
     pub(crate) budget: Budget,
+    pub(crate) loads: loads::Loads,
     pub(crate) headers: Arc<HeaderCache>,
     shared_syncs: SharedSyncs,
     pub(crate) cache: Arc<SharedCache>,
@@ -151,16 +153,16 @@ impl SharedWorkerState {
         let Member { worker, incarnation, .. } = config.registration.member;
         let client = ClientId::of_worker(worker, incarnation);
         let zone = config.registration.member.zone.clone();
+        let buffered_bytes = citius_rpc::memory_budget(BUFFERED_BYTES_MAX) as u64;
+        let budget = Budget::new(config.registration.memory_bytes / IN_FLIGHT_PART, buffered_bytes);
         Arc::new(Self {
             worker,
             incarnation,
             runtime: config.runtime,
             master: MasterClient::new(config.network, config.master, config.cluster, config.token.clone(), client),
             publisher: Publisher::default(),
-            budget: Budget::new(
-                config.registration.memory_bytes / IN_FLIGHT_PART,
-                citius_rpc::memory_budget(BUFFERED_BYTES_MAX) as u64,
-            ),
+            loads: loads::Loads::new(budget.clone()),
+            budget,
             headers: Arc::new(HeaderCache::new(config.registration.memory_bytes)),
             shared_syncs: SharedSyncs::default(),
             cache: config.cache,

@@ -302,9 +302,9 @@ impl Connection {
                 this.count_content(shard, request.bytes.len());
                 shard.patch(&*this.file(shard, request.handle)?, request).await.map(|()| Done {})
             })?,
-            Kind::Load => self.spawn_request(shard, head, async |_, shard, request: Load| {
+            Kind::Load => self.spawn_request(shard, head, async |this, shard, request: Load| {
                 let file = AttachedFile::check(&request.capability, &shard.view().keys, shard.now_ms())?;
-                shard.load(&Rc::new(file), request.index, request.reason).await.map(|()| Done {})
+                shard.load(&Rc::new(file), request, this.caller.client, this.until_closed()).await.map(|()| Done {})
             })?,
             Kind::Describe => {
                 self.spawn_request(shard, head, async |_, shard, request: Describe| shard.describe(request).await)?
@@ -354,13 +354,17 @@ impl Connection {
 
     fn recall(self: &Rc<Self>, shard: &Rc<Shard>, id: u64, Recall { seen }: Recall) {
         self.spawn_task(shard, Kind::Recall, id, async move |this: Rc<Self>, shard: Rc<Shard>| {
-            if !this.is_broken.get()
-                && let Either::Left((recalled, _)) =
-                    select(pin!(shard.recalled(seen)), pin!(this.closed.notified())).await
-            {
+            if let Either::Right((recalled, _)) = select(pin!(this.until_closed()), pin!(shard.recalled(seen))).await {
                 this.answer::<Recall>(&shard, id, &Ok(recalled));
             }
         });
+    }
+
+    /// A client cancels its calls by closing their connection.
+    async fn until_closed(&self) {
+        if !self.is_broken.get() {
+            self.closed.notified().await;
+        }
     }
 
     /// The file that this connection has attached as `handle`.

@@ -8,9 +8,11 @@ use super::read::not_cached;
 use super::{AttachedFile, BlockRange, Shard};
 use crate::cache::{AccessKind, Event, FilePath, Purpose};
 use crate::tier::mem::{BlockMem, JoinState, MemError, Memory};
-use citius_wire::{Counters, Failure, LoadReason, Map, MapMode, Mapped, Status};
+use citius_wire::{ClientId, Counters, Failure, Load, LoadReason, Map, MapMode, Mapped, Status};
+use futures::future::{Either, OptionFuture, select};
 use std::mem::discriminant;
 use std::os::fd::OwnedFd;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -84,15 +86,17 @@ impl Shard {
         Err(keeps_being_freed(file))
     }
 
-    /// Loads a whole block into memory. The load that completes a file also waits until that is joined.
+    /// Loads a whole block into memory, unless `cancelled` ends before its turn. The load that completes a file also waits
+    /// until that is joined.
     ///
     /// # Errors
     /// As [`Shard::map`]; `NoSpace` also if its file is pinned, and pins have reached their limit.
     pub(crate) async fn load(
         self: &Rc<Self>,
         file: &Rc<AttachedFile>,
-        index: u32,
-        reason: LoadReason,
+        Load { index, reason, .. }: Load,
+        client: ClientId,
+        cancelled: impl Future<Output = ()>,
     ) -> Result<(), Failure> {
         let wanted = file.whole_block(index)?;
         let mode = match reason {
@@ -101,8 +105,17 @@ impl Shard {
             LoadReason::Upcoming => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Read)).await,
             LoadReason::Speculative => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Speculation)).await,
         };
+        let (loads, bytes) = (&self.worker_state()?.loads, u64::from(wanted.block_length));
+        let admit = |of_store| loads.admit((client, file.claims.mount), bytes, of_store);
+        let turn = pin!(OptionFuture::from(self.limit_of_store(file, &wanted).await?.map(admit)));
+        let Either::Right((in_flight, _)) = select(pin!(cancelled), turn).await else {
+            return Err(Failure::new(Status::Unavailable, "the load was cancelled"));
+        };
         let placed = self.place_in_joined_file(file, &wanted).await;
         let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, mode, Fill::Load).await).await?;
+        if let Some(_arrived) = in_flight {
+            loads.record(bytes);
+        }
         hold.sample(wanted.block_length, wanted.range.clone(), AccessKind::Fill, 0);
         self.cache.send([Event::Loaded(hold.id, FilePath::new(file.claims.mount, &file.claims.path))]);
         if let Some(refusal) = self.cache.shared.ask(|cache| cache.pin_refusal(hold.id)) {

@@ -15,9 +15,10 @@ use crate::executor::Queue;
 use crate::index::{Located, verify_sectors};
 use crate::io_queue::Span;
 use crate::net::outbox::Outbox;
-use citius_understore::{Budget, FileId, Reservation};
+use citius_understore::{Budget, FileId};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{BlockId, Failure, Kind, Miss, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
+use futures::future::OptionFuture;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -168,7 +169,10 @@ impl Shard {
         let end = (ahead.offset - wanted.block_start) as u32 + ahead.length.clamp(1, wanted.block_length);
         wanted.range.end = end.next_multiple_of(SECTOR_BYTES as u32).min(wanted.block_length);
         if !file.is_handed_on() {
-            let _in_flight = self.wait_for_share(file, &wanted).await?;
+            // The range has no pages and is not in flight yet, so a reader who gets there first does not wait for this.
+            let (budget, id) = (&self.worker_state()?.budget, FileId(file.claims.file.0));
+            let share = |of_store| budget.read_ahead(id, file.client, wanted.range.len() as u64, of_store);
+            let _in_flight = OptionFuture::from(self.limit_of_store(file, &wanted).await?.map(share)).await;
             return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Load)).await;
         }
         // The draining worker may not have heard of a newer version, whose pin the old one would take.
@@ -180,18 +184,17 @@ impl Shard {
         self.fetch_ahead(file, &wanted, Fill::Load).await
     }
 
-    /// Waits until the worker's budget allows read-ahead of a range, if that needs a store. The range has no pages and
-    /// is not in flight meanwhile, so a reader who gets there first does not wait for it.
-    async fn wait_for_share(
+    /// Tells the bytes that the store of a range allows in flight, or `None` if the range needs no store.
+    pub(super) async fn limit_of_store(
         self: &Rc<Self>,
-        file: &Rc<AttachedFile>,
+        file: &AttachedFile,
         wanted: &BlockRange,
-    ) -> Result<Option<Reservation>, Failure> {
-        let traffic = self.view().store(file.claims.mount).ok().map(|store| store.traffic().clone());
-        let Some(traffic) = traffic.filter(|_| !self.is_in_a_tier(file, wanted)) else { return Ok(None) };
-        let budget = self.worker_state()?.budget.clone();
-        let of_store = || Budget::bytes_of_store(&traffic, REMOTE_READ_BYTES_MAX.into());
-        Ok(Some(budget.read_ahead(FileId(file.claims.file.0), file.client, wanted.range.len() as u64, of_store).await))
+    ) -> Result<Option<impl Fn() -> u64 + use<>>, Failure> {
+        if !file.has_source() || self.is_in_a_tier(file, wanted) {
+            return Ok(None);
+        }
+        let store = self.usable_store(file.claims.mount).await?;
+        Ok(store.map(|store| move || Budget::bytes_of_store(store.traffic(), REMOTE_READ_BYTES_MAX.into())))
     }
 
     /// Fetches a range unless a tier has it.

@@ -13,13 +13,13 @@ use crate::error::Error;
 use crate::namespace::parse_path;
 use crate::read::dispatch::{Target, dispatch, dispatch_retrying};
 use crate::read::file::AsyncFile;
-use crate::read::loads::{Admission, BLOCKS_IN_FLIGHT_MAX, LoadWindow};
+use crate::read::loads::BLOCKS_IN_FLIGHT_MAX;
 use crate::read::shard_requests::load_at;
 use crate::read::version::{Opener, Version};
 use citius_rpc::{Deadline, boxed};
 use citius_wire::{LoadReason, Persistence, Status};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, future, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -58,15 +58,12 @@ impl AsyncClient {
             loaded: 0.into(),
             is_cluster_down: false.into(),
         });
-        let window = LoadWindow::new(&self.0);
         paths
             .ready_chunks(OPENS_MAX)
             .then(move |files| Arc::clone(&loader).open(files))
             .flat_map(stream::iter)
-            .flat_map(|file| stream::iter((0..file.steps()).zip(core::iter::repeat(file))))
-            .then(move |(index, file)| {
-                let admitted = Arc::clone(&window).admit(file.step_bytes(index));
-                admitted.map(move |admission| Box::pin(file.load_block(index, admission)))
+            .flat_map(|file| {
+                stream::iter(0..file.steps()).map(move |index| Box::pin(Arc::clone(&file).load_block(index)))
             })
             .buffer_unordered(blocks_in_flight_max.clamp(1, BLOCKS_IN_FLIGHT_MAX))
             .filter_map(future::ready)
@@ -177,20 +174,14 @@ impl<T> FileLoad<T> {
         self.file.as_ref().map_or(0, |file| file.0.current().block_count()).max(1)
     }
 
-    fn step_bytes(&self, index: u32) -> u64 {
-        let version = self.file.as_ref().ok().map(|file| file.0.current());
-        version.filter(|version| index < version.block_count()).map_or(0, |version| version.block_length(index).into())
-    }
-
     /// Loads one block. Returns the result for the whole file if this block is the last to finish.
-    async fn load_block(self: Arc<Self>, index: u32, admission: Admission) -> Option<(T, Result<u64, Error>)> {
+    async fn load_block(self: Arc<Self>, index: u32) -> Option<(T, Result<u64, Error>)> {
         let has_failed = self.progress.lock().as_ref()?.failure.is_some();
         let loaded = match &self.file {
             Ok(file) if has_failed || file.0.current().block_count() == 0 => Ok(()),
             Ok(file) => self.loader.load_block(file.0.current(), index).await,
             Err(error) => Err(error.clone()),
         };
-        drop(admission);
         let Progress { item, failure, .. } = self.progress.lock().take_if(|progress| {
             progress.steps_done += 1;
             progress.failure = progress.failure.take().or(loaded.err());

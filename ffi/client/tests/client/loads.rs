@@ -2,11 +2,10 @@
 
 use crate::server::{InjectedFault, Server};
 use crate::{BLOCK, config, connect};
-use citius_client::{Client, Config, Error, Local, Status, interruptible};
+use citius_client::{Client, Config, Error, Local, Status};
 use citius_wire::units::block_count;
 use citius_wire::{Failure, Kind};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The length of a file: some files have no block, most have one, and some have several.
@@ -67,38 +66,6 @@ fn requests_each_block_once_and_shares_calls_to_the_master() {
         // ring.
         assert!(server.requests(Kind::Batch) <= 1000 / 60 + 2, "{}", server.requests(Kind::Batch));
         assert_eq!(server.requests(Kind::Attach), 0);
-    }
-}
-
-/// A worker carries out each request, so those of a cancelled load would go on evicting each other.
-#[test]
-fn asks_for_no_more_at_once_than_the_memory_holds() {
-    static SHOULD_STOP: AtomicBool = AtomicBool::new(false);
-    let mut server = Server::start(1, "x");
-    server.shrink_to(4 * u64::from(BLOCK));
-    server.put("/large", vec![1; 12 * BLOCK as usize], BLOCK);
-    let client = connect(&server, config(Local::Never));
-    let file = client.open("/large").unwrap();
-    file.load().unwrap();
-    let load_all = || {
-        let mut paths = ["/large"].into_iter();
-        client.load_all(64, |_| paths.next(), |_, _| ());
-    };
-    for load in [&load_all as &(dyn Fn() + Sync), &|| drop(file.load())] {
-        let before = server.requests(Kind::Load);
-        server.inject(Kind::Load, std::iter::repeat_n(InjectedFault::NoReply, 4));
-        let requested = || server.requests(Kind::Load) - before;
-        SHOULD_STOP.store(false, Ordering::Relaxed);
-        std::thread::scope(|scope| {
-            let loading = scope.spawn(|| interruptible(|| SHOULD_STOP.load(Ordering::Relaxed), load));
-            while requested() < 4 && !loading.is_finished() {
-                std::thread::sleep(Duration::from_millis(5));
-            }
-            // Gives a fifth request the time to arrive.
-            std::thread::sleep(Duration::from_millis(100));
-            SHOULD_STOP.store(true, Ordering::Relaxed);
-        });
-        assert_eq!(requested(), 4);
     }
 }
 

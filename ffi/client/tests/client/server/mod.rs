@@ -188,12 +188,6 @@ impl Server {
         key
     }
 
-    /// Leaves only the first worker in the ring, with this much memory.
-    pub(crate) fn shrink_to(&mut self, memory_bytes: u64) {
-        self.members[0].weight = memory_bytes / PAGE_BYTES as u64;
-        self.set_ring(2, &[0]);
-    }
-
     /// Marks all blocks of a file as incomplete in memory, as if the file had not been read yet.
     pub(crate) fn mark_all_blocks_partial(&self, path: &str) {
         let stored = self.state.files.lock().unwrap()[path].clone();
