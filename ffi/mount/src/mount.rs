@@ -15,8 +15,9 @@ use std::process::Command;
 const DEVICE: &str = "/dev/fuse";
 const FILE_SYSTEM: &str = "fuse.citius";
 const FUSERMOUNT: &str = "fusermount3";
-/// The kernel's read-ahead for the mount. The default is 128 KiB, and only root can raise it.
-const READ_AHEAD_KIB: &str = "4096";
+/// The kernel's read-ahead for the mount. The default is 128 KiB, and only root can raise it. The kernel also reads this
+/// much around each page fault, so it is no more than one request, even in whole grains. The client fetches further ahead.
+const READ_AHEAD_KIB: &str = "960";
 
 /// The mount options that are passed to the kernel.
 #[derive(Clone, Debug, Default)]

@@ -42,7 +42,7 @@ const REORDERED_READS_MAX: u64 = 4;
 const REORDERED_BYTES_MAX: u64 = 4 << 20;
 /// The kernel reads up to this many of its requests ahead of a program, and up to two thirds of a cursor's way. Those
 /// bytes are a guess already, and earn nothing.
-const KERNEL_READS_AHEAD: u64 = 8;
+const KERNEL_READS_AHEAD: u64 = 2;
 const STRIDE_SKIPS_MIN: u64 = 3;
 /// The skips of a stride may differ by two pages, because a POSIX mount gets whole pages to read. They may also differ by
 /// this part of a piece, because compressed pieces are not equally long.

@@ -123,7 +123,7 @@ fn the_guesses_of_the_kernel_earn_nothing() {
         let plans = plans(mibs(0..read_mib), Outlook::Unknown, Conditions { is_behind_kernel, ..COLD });
         plans.iter().map(|plan| plan.advance.end / MIB).max().unwrap()
     };
-    assert_eq!([fetched_mib(false, 8), fetched_mib(true, 8), fetched_mib(true, 16)], [40, 18, 40]);
+    assert_eq!([fetched_mib(false, 8), fetched_mib(true, 8), fetched_mib(true, 16)], [40, 32, 56]);
 }
 
 #[test]
