@@ -32,9 +32,8 @@ const STEP_BYTES_MAX: u64 = 16 << 20;
 const WAIT_BYTES: u64 = 1 << 20;
 /// The longest gap that a cursor skips.
 const GAP_BYTES_MAX: u64 = WAIT_BYTES / 2;
-/// After this many reads, a window with gaps saves more than ten waits in each round trip. Each further skip then earns
-/// `WAIT_BYTES` of credit.
-const LONG_RUN_READS_MIN: u64 = ALLOWANCE_BYTES / GAP_BYTES_MAX;
+/// While only one in this many reads of new bytes has waited, each skip earns `WAIT_BYTES` of credit for its gap.
+const READS_PER_WAIT_MIN: u64 = 10;
 /// The waits after which a cursor that skips, or moves backward, gets a window.
 const WAITS_MIN: u64 = 3;
 /// Reads of threads and of a POSIX mount arrive out of order, by up to this many of their lengths and bytes.
@@ -105,6 +104,9 @@ pub struct Planner {
     /// The most recently used first.
     cursors: VecDeque<Cursor>,
     unanswered: Vec<Range<u64>>,
+    /// The reads that would have waited without read-ahead, and those that have.
+    new_reads: u64,
+    waits: u64,
     /// The time from which the cursors' windows count.
     began: Option<Instant>,
     /// How far this file may fetch ahead, while other files take the rest of the memory for that.
@@ -159,6 +161,8 @@ impl Planner {
     ) -> Plan {
         let needed_until = if let Outlook::NeededUntil(end) = outlook { end.min(at.file_bytes) } else { 0 };
         let is_new = self.credit.earn(&(read.start..read.end.max(needed_until)));
+        self.new_reads += u64::from(is_new);
+        self.waits += u64::from(at.has_waited);
         let found = self.cursors.iter().position(|cursor| cursor.is_continued_by(read));
         let mut cursor = match found.and_then(|index| self.cursors.remove(index)) {
             Some(cursor) => cursor,
@@ -224,7 +228,7 @@ impl Planner {
         let is_sequential = cursor.reads > 1 && is_dense && !cursor.is_backward();
         let is_skipping =
             !is_sequential && at.may_prefetch && cursor.waits >= WAITS_MIN && cursor.reads >= STEADY_READS_MIN;
-        if is_skipping && !is_dense && cursor.reads > LONG_RUN_READS_MIN {
+        if is_skipping && !is_dense && self.new_reads >= READS_PER_WAIT_MIN * self.waits {
             self.credit.granted_bytes += WAIT_BYTES;
         }
         let Stride { skips, piece_bytes, deviation_bytes, .. } = cursor.stride;

@@ -42,11 +42,14 @@ fn advances(offsets_mib: impl IntoIterator<Item = u64>, outlook: Outlook) -> Vec
     all.filter(|ahead| !ahead.is_empty()).map(|ahead| ahead.start / MIB..ahead.end / MIB).collect()
 }
 
-/// The round trips that a reader has waited for, and the bytes that were fetched ahead.
+/// The round trips that a reader has waited for, and the bytes that were fetched ahead. Without `at.has_waited` the
+/// store is quick, so no wait is reported.
 fn replay(reads: impl Iterator<Item = Range<u64>>, at: Conditions) -> (u64, u64) {
-    let (reads, mut trips, mut bytes) = (Vec::from_iter(reads), 0, 0);
-    let mut arrivals = RangeMap::new();
-    for (plan, read) in plans(reads.clone(), Outlook::Unknown, at).into_iter().zip(reads) {
+    let (mut planner, mut arrivals) = (Planner::default(), RangeMap::new());
+    let (mut trips, mut reported_trips, mut bytes) = (0, 0, 0);
+    for read in reads {
+        let has_waited = at.has_waited && core::mem::replace(&mut reported_trips, trips) < trips;
+        let plan = planner.plan(&read, Outlook::Unknown, &Conditions { has_waited, ..at }, Instant::now);
         bytes += plan.ranges.iter().map(|range| range.end - range.start).sum::<u64>();
         for range in plan.ranges.iter().chain([&read]) {
             Vec::from_iter(arrivals.gaps(range)).into_iter().for_each(|gap| arrivals.insert(gap, trips + 1));
@@ -212,10 +215,10 @@ fn a_block_is_completed_only_with_credit_and_room() {
 }
 
 proptest! {
-    /// Each run has an offset, a length of its reads, a step, and too few reads to earn credit for gaps.
+    /// Each run has an offset, a length of its reads, a step, and a number of reads. All reads wait, so gaps earn nothing.
     #[test]
-    fn short_runs_never_exceed_the_credit(
-        runs in prop::collection::vec((1u64..1000, 1u64..64, -200i64..200, 1..LONG_RUN_READS_MIN / 2), 1..12),
+    fn runs_that_save_no_waits_never_exceed_the_credit(
+        runs in prop::collection::vec((1u64..1000, 1u64..64, -200i64..200, 1u64..16), 1..12),
     ) {
         let (mut planner, mut read, mut fetched) = (Planner::default(), RangeSet::new(), RangeSet::new());
         let bytes = |set: &RangeSet<u64>| set.iter().map(|range| range.end - range.start).sum::<u64>();
