@@ -64,6 +64,7 @@ mod slow_log;
 mod spread;
 mod store_health;
 mod store_keys;
+mod streaming;
 mod support;
 mod systems;
 mod tiers;

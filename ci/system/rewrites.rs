@@ -77,6 +77,13 @@ fn only_changed_parts_are_sent_again_and_the_file_stays_cached() {
 }
 
 #[test]
+fn a_change_within_the_first_block_does_not_restart_its_upload() {
+    let bucket = Recorded::new("rewrite-early", &["--memory=512MiB"], false);
+    bucket.write(WriteType::CacheThrough, 40 * MIB, &[0]);
+    assert_eq!((bucket.count("POST", "/f?uploads"), bucket.count("PUT", "/f?partNumber")), (1, 6 + 1));
+}
+
+#[test]
 fn the_old_bytes_of_a_changed_block_leave_the_disk_tier() {
     let disk = tempfile::tempdir().unwrap();
     let tier = format!("--tier=ssd={}:1GiB", disk.path().display());

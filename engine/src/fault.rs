@@ -1,8 +1,9 @@
 //! Fault injection for tests of corrupt memory. In debug builds only.
 //!
 //! `CITIUS_FAULT=flip:<n>` in the environment of a worker flips one bit in the `n`-th run of bytes, counted from 1,
-//! that enters its memory tier. A run is a piece fetched from an under-store, or a block that came in frames. The bit
-//! is flipped after the checksums of the run were computed and before anybody can read it, as failing memory would do.
+//! that enters its memory tier. A run is a piece fetched from an under-store, or a block that came in frames. So
+//! are the parts that the publisher takes from such a block before its seal. The bit is flipped after the checksums of
+//! the run were computed and before it is read, as failing memory would do.
 //! Blocks written through a map are sealed by the kernel, and are not counted.
 
 use crate::io_queue::SpanMut;

@@ -83,6 +83,12 @@ impl Shards for Memory {
         Box::pin(ready(sealed.ok_or_else(|| missing(block))))
     }
 
+    fn share_range(&self, _: u16, block: BlockId, range: Range<usize>) -> BoxFuture<'_, Result<SealedBlock, Failure>> {
+        let bytes = self.get(block).filter(|bytes| range.end <= bytes.len()).map(|bytes| bytes.slice(range));
+        let shared = bytes.map(|bytes| SealedBlock { crcs: sector_crcs(&bytes), bytes });
+        Box::pin(ready(shared.ok_or_else(|| missing(block))))
+    }
+
     fn counters(&self) -> BoxFuture<'_, Counters> {
         Box::pin(ready(Counters::default()))
     }

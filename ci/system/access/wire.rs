@@ -17,7 +17,7 @@ use std::sync::Mutex;
 /// The kinds of requests that have no case here: the handshake, the sign-in, and requests to workers. Workers know no
 /// users; `engine/tests/worker` tests their capabilities.
 const OTHER_KINDS: &str = "Hello Proof SignIn Attach Detach Read Write Seal Stage Publish Free Resident Map MapWrite Staged Counters Load \
-                           StageCopy Recall Commit Patch Put Get MapFile ReadAhead FindSource JoinFiles Describe Reopen Restage";
+                           StageCopy StageParts Recall Commit Patch Put Get MapFile ReadAhead FindSource JoinFiles Describe Reopen Restage";
 const KEY: FileKey = FileKey([1; 16]);
 const WORKER: WorkerId = WorkerId(1);
 const RUN: Incarnation = Incarnation(1);

@@ -64,6 +64,11 @@ impl SectorCrcs {
         self.hasher.push(bytes, |crc| self.crcs.push(crc));
     }
 
+    /// The checksums of the whole sectors so far.
+    pub fn whole_sectors(&self) -> &[u32] {
+        &self.crcs
+    }
+
     /// Removes and returns the checksums of the first `bytes` bytes, which must be whole sectors that were added.
     pub fn take_first(&mut self, bytes: usize) -> Vec<u32> {
         self.crcs.drain(..bytes / SECTOR_BYTES).collect()

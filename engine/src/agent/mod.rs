@@ -23,6 +23,7 @@ mod shared_bucket;
 mod standby;
 mod storage;
 mod view;
+mod written;
 
 pub(crate) use access::run_access_checks;
 pub(crate) use clock::report_wall_clock;
@@ -39,22 +40,19 @@ pub(crate) use view::View;
 
 use crate::cache::{Cache, Event, FilePath};
 use crate::error::{Error, Result};
-use crate::index::verify_sectors;
-use crate::shard::{SharedCache, keeps_blocks};
+use crate::shard::SharedCache;
 use crate::warm_restart::Keeper;
-use bytes::Bytes;
 use citius_rpc::Runtime;
-use citius_understore::{Budget, Registry, UnderStore, UploadShare};
+use citius_understore::{Budget, Registry, UnderStore};
 use citius_wire::{
-    BlockId, Claims, ClientId, ClusterId, DIRTY_FILES_MAX, Epoch, Failure, FileKey, Heartbeat, Incarnation, MacKey,
-    Member, MountId, MountTraffic, Operation, Origin, Outcome, ReadMode, Register, Ring, Staged, Status, Task, Token,
-    Work, WorkerId,
+    Claims, ClientId, ClusterId, DIRTY_FILES_MAX, Epoch, Failure, FileKey, Heartbeat, Incarnation, MacKey, Member,
+    MountId, MountTraffic, Operation, Outcome, Register, Ring, Status, Task, Token, Work, WorkerId,
 };
 use clock::MasterClock;
 use dirty_files::DirtyFiles;
 use master::{MasterClient, unexpected_outcome};
 use parking_lot::{Mutex, RwLock};
-use peers::{PeerRequest, Peers, shard_for};
+use peers::Peers;
 use publication::SharedSyncs;
 use round_robin::RoundRobin;
 use std::collections::HashMap;
@@ -417,78 +415,6 @@ impl SharedWorkerState {
 
     fn traffic(&self) -> Vec<MountTraffic> {
         self.view().traffic().map(|(mount, traffic)| MountTraffic { mount, ..traffic.totals() }).collect()
-    }
-
-    /// Reads a sealed block of a file being written, from the worker that holds it.
-    pub(crate) async fn read_written_block(
-        &self,
-        claims: &Claims,
-        index: u32,
-        length: u32,
-        share: &UploadShare,
-    ) -> Result<Bytes, Failure> {
-        let Origin::Writer { epoch, .. } = claims.origin else {
-            return Err(Failure::new(Status::PermissionDenied, "only a file being written can be staged"));
-        };
-        let ring = self.ring_of(epoch).await?;
-        let owner = ring
-            .owner(claims.place, index)
-            .ok_or_else(|| Failure::new(Status::Unavailable, "the ring of this file has no workers"))?;
-        let member = &ring.members[owner.member];
-        if member.worker == self.worker {
-            let block = BlockId { file: claims.file, index };
-            let shared = self.shards.share_block(owner.shard, block).await?;
-            if shared.bytes.len() != length as usize {
-                return Err(Failure::invalid(format!(
-                    "block {index} has {} bytes, but the request says {length}",
-                    shared.bytes.len()
-                )));
-            }
-            verify_sectors(&shared.bytes, &shared.crcs).map_err(|sector| {
-                Failure::new(
-                    Status::Corrupt,
-                    format!(
-                        "sector {sector} of block {index} of {} was damaged in memory before it was stored: write the \
-                         file again",
-                        claims.path
-                    ),
-                )
-            })?;
-            return Ok(shared.bytes);
-        }
-        let peer = shard_for(member, claims.place, index);
-        share.note_buffered();
-        let start = u64::from(index) * u64::from(claims.block_bytes);
-        let request = PeerRequest { claims, key: self.signing_key()?, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
-        let read = self.peers.read(&self.cache, &peer, &request, start..start + u64::from(length)).await;
-        read.map_err(|failure| {
-            let is_here = |other: &Member| other.worker == member.worker && other.incarnation == member.incarnation;
-            if !failure.status.is_retryable() || self.view().ring.members.iter().any(is_here) {
-                return failure;
-            }
-            // A retry cannot help: the only copy was lost with its worker.
-            let words = format!("block {index} of {} was lost with its worker: write the file again", claims.path);
-            Failure::new(Status::Aborted, words)
-        })
-    }
-
-    /// Tells the shard that holds a block that the under-store has the block too. If that fails, the block only stays
-    /// pinned until the file is published.
-    pub(crate) async fn notify_staged(&self, claims: &Claims, index: u32) {
-        let Origin::Writer { epoch, .. } = claims.origin else { return };
-        let Ok(ring) = self.ring_of(epoch).await else { return };
-        let Some(owner) = ring.owner(claims.place, index) else { return };
-        let member = &ring.members[owner.member];
-        if member.worker == self.worker {
-            let block = BlockId { file: claims.file, index };
-            return self.shards.notify_staged(owner.shard, block, keeps_blocks(claims));
-        }
-        let peer = shard_for(member, claims.place, index);
-        let Ok(key) = self.signing_key() else { return };
-        let request = PeerRequest { claims, key, mode: ReadMode::Cache, timeout: PEER_TIMEOUT };
-        if let Err(failure) = self.peers.call_on_file(&peer, &request, |handle| Staged { handle, index }).await {
-            tracing::debug!(%failure, "cannot tell a worker that its block is staged");
-        }
     }
 
     /// The newest key, which signs capabilities.

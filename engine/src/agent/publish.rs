@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  client            shard of block 0        publisher (one task per file)      master          under-store
-//!    Stage(0) ------------->  step  ------------> share block 0, write ---------------------------->  parts
+//!    StageParts(0) -------->  step  ------------> share what block 0 has so far, write ------------>  parts
+//!    Stage(0) ------------->  step  ------------> share the rest of block 0, write ---------------->  parts
 //!    Stage(1) ------------->  step  ------------> read from owner, write --------------------------->  parts
 //!    Publish  ------------->  step  ------------> seal  -------------------------------------------> durable
 //!                                                 PublishIntent ----------> logged
@@ -23,11 +24,13 @@
 use crate::agent::SharedWorkerState;
 use crate::agent::master::is_transient;
 use crate::agent::publication::{CopiedRange, CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
+use crate::agent::written::Fill;
 use crate::error::stopping;
 use crate::shard::keeps_blocks;
 use bytes::Bytes;
 use citius_rpc::{Backoff, Tokio};
 use citius_understore::{Condition, Settled, StagedBody, StagedRecord, VersionToken};
+use citius_wire::units::{PART_BYTES, SECTOR_BYTES};
 use citius_wire::{
     Attributes, Claims, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Published, Status, WriterAttributes,
     etag_of_token,
@@ -66,6 +69,8 @@ const WRITE_FAILED: &str = "the write has failed: write the file again";
 pub(crate) enum Step {
     /// Stages a sealed block, or what the under-store does not copy of it.
     Stage { index: u32, length: u32, copied: Vec<CopiedRange>, done: oneshot::Sender<Result<(), Failure>> },
+    /// Stages the whole parts among the first bytes of a block, which may not be sealed yet.
+    StageParts { index: u32, length: u32, done: oneshot::Sender<Result<(), Failure>> },
     /// Stages the changes of a block that was written again.
     Restage { index: u32, length: u32, changed: Vec<Range<u64>>, done: oneshot::Sender<Result<(), Failure>> },
     /// Has the under-store copy another file.
@@ -78,9 +83,10 @@ impl Step {
     fn answer(self, result: Result<Published, Failure>) {
         // The receiver may be gone; then nobody needs the result.
         match self {
-            Self::Stage { done, .. } | Self::Restage { done, .. } | Self::Copy { done, .. } => {
-                drop(done.send(result.map(drop)))
-            }
+            Self::Stage { done, .. }
+            | Self::StageParts { done, .. }
+            | Self::Restage { done, .. }
+            | Self::Copy { done, .. } => drop(done.send(result.map(drop))),
             Self::Publish { done, .. } => drop(done.send(result)),
         }
     }
@@ -177,6 +183,7 @@ async fn run(worker_state: &Arc<SharedWorkerState>, claims: &Claims, mut steps: 
         copied: None,
         length: 0,
         is_partly_staged: false,
+        unreported: None,
         unsettled_intent: None,
     };
     let failure = loop {
@@ -189,7 +196,17 @@ async fn run(worker_state: &Arc<SharedWorkerState>, claims: &Claims, mut steps: 
                 return;
             }
         };
+        if !matches!(step, Step::StageParts { .. })
+            && let Some(failure) = file.unreported.take()
+        {
+            step.answer(Err(failure.clone()));
+            break failure;
+        }
         let (staged, done) = match step {
+            Step::StageParts { index, length, done } => {
+                file.stage_parts(index, length).await;
+                (Ok(()), done)
+            }
             Step::Stage { index, length, copied, done } => (file.stage(index, length, &copied).await, done),
             Step::Restage { index, length, changed, done } => (file.restage(index, length, &changed).await, done),
             Step::Copy { source, done } => {
@@ -258,6 +275,8 @@ struct WrittenFile<'a> {
     length: u64,
     /// Whether a block may have been written only in part.
     is_partly_staged: bool,
+    /// The failure of a `StageParts`, whose reply the writer ignores. Its next other step gets it.
+    unreported: Option<Failure>,
     /// A failed publication. The log may have its intent, and does not know yet that it failed.
     unsettled_intent: Option<StagedRecord>,
 }
@@ -296,16 +315,21 @@ impl WrittenFile<'_> {
         }
         let start = u64::from(index) * u64::from(self.claims.block_bytes);
         let pieces = self.pieces(start..start + u64::from(length), copied)?;
-        let bytes = match pieces.iter().any(|piece| matches!(piece, Piece::Written(_))) {
-            true => self.worker_state.read_written_block(self.claims, index, length, &self.publication.share).await?,
-            false => Bytes::new(),
+        let first_written = pieces.iter().find_map(|piece| match piece {
+            Piece::Written(range) => Some(range.start / SECTOR_BYTES * SECTOR_BYTES),
+            Piece::Copied(_) => None,
+        });
+        let (skipped, bytes) = match first_written {
+            Some(first) => (first, self.read(index, first..length as usize, Fill::Sealed).await?),
+            None => (0, Bytes::new()),
         };
         self.publication.begin().await?;
         self.is_partly_staged = true;
         for piece in pieces {
             self.length += match piece {
                 Piece::Written(range) => {
-                    self.publication.write(bytes.slice(range.clone())).await.map(|()| range.len() as u64)
+                    let written = bytes.slice(range.start - skipped..range.end - skipped);
+                    self.publication.write(written).await.map(|()| range.len() as u64)
                 }
                 Piece::Copied(copied) => self.publication.append_copy(copied).await.map(|()| copied.len()),
             }?;
@@ -316,6 +340,41 @@ impl WrittenFile<'_> {
         Ok(())
     }
 
+    /// Stages the whole parts among the first `length` bytes of the next block. If they cannot be read now, they are left
+    /// to a later step.
+    ///
+    /// No borrowed byte may stay in the store's buffer: an idle writer's block could then not be spilled. The store holds
+    /// its first part back until more bytes follow, so that part comes with a copy of the next sector.
+    async fn stage_parts(&mut self, index: u32, length: u32) {
+        let start = u64::from(index) * u64::from(self.claims.block_bytes);
+        let is_next = index == self.next_index && self.copied.is_none() && self.unreported.is_none();
+        let Some(staged) = self.length.checked_sub(start).filter(|_| is_next) else { return };
+        let parts_end = (length.saturating_sub(SECTOR_BYTES as u32) / PART_BYTES * PART_BYTES) as usize;
+        if staged >= parts_end as u64 {
+            return;
+        }
+        let range = staged as usize..if self.length == 0 { parts_end + SECTOR_BYTES } else { parts_end };
+        let mut parts = match self.read(index, range.clone(), Fill::Growing).await {
+            Ok(bytes) => bytes,
+            Err(failure) => return tracing::debug!(%failure, "cannot upload parts before their block is sealed"),
+        };
+        if self.publication.begin().await.is_err() {
+            return;
+        }
+        let next_sector = Bytes::copy_from_slice(&parts.split_off(parts_end - range.start));
+        for bytes in [parts, next_sector].into_iter().filter(|bytes| !bytes.is_empty()) {
+            if let Err(error) = self.publication.write(bytes).await {
+                self.unreported = Some(final_failure(error.into()));
+                return self.publication.abandon().await;
+            }
+        }
+        self.length += range.len() as u64;
+    }
+
+    async fn read(&self, index: u32, range: Range<usize>, fill: Fill) -> Result<Bytes, Failure> {
+        self.worker_state.read_written(self.claims, (index, range), fill, &self.publication.share).await
+    }
+
     /// Any failure is final, because the staged bytes then differ from the block.
     async fn restage(&mut self, index: u32, length: u32, changed: &[Range<u64>]) -> Result<(), Failure> {
         self.is_partly_staged = true;
@@ -324,14 +383,15 @@ impl WrittenFile<'_> {
         if index >= self.next_index || self.length.saturating_sub(start).min(block_bytes) != u64::from(length) {
             return Err(Failure::invalid(format!("block {index} was not staged with {length} bytes")));
         }
-        let bytes = self.worker_state.read_written_block(self.claims, index, length, &self.publication.share).await?;
+        let bytes = self.read(index, 0..length as usize, Fill::Sealed).await?;
         self.publication.rewrite(start, bytes, changed).await?;
         self.is_partly_staged = false;
         self.worker_state.notify_staged(self.claims, index).await;
         Ok(())
     }
 
-    /// The pieces that are left to stage of a block. A range from an earlier block may have covered its beginning.
+    /// The pieces that are left to stage of a block. `stage_parts`, or a range from an earlier block, may have covered
+    /// its beginning.
     fn pieces<'a>(&self, block: Range<u64>, copied: &'a [CopiedRange]) -> Result<Vec<Piece<'a>>, Failure> {
         let invalid = |text| Err(Failure::invalid(format!("{}: {text}", self.claims.path)));
         if self.length < block.start {
@@ -357,12 +417,12 @@ impl WrittenFile<'_> {
 
     /// Stages a small file of which nothing is staged yet.
     async fn stage_if_small(&mut self, length: u64) -> Result<(), Failure> {
-        if length > PUT_BYTES_MAX as u64 || self.next_index > 0 || self.copied.is_some() {
+        if length > PUT_BYTES_MAX as u64 || self.next_index > 0 || self.length > 0 || self.copied.is_some() {
             return Ok(());
         }
         let content = match length {
             0 => Bytes::new(),
-            _ => self.worker_state.read_written_block(self.claims, 0, length as u32, &self.publication.share).await?,
+            _ => self.read(0, 0..length as usize, Fill::Sealed).await?,
         };
         self.worker_state.store_to_write(self.claims.mount).await?;
         self.is_partly_staged = true;
@@ -376,7 +436,7 @@ impl WrittenFile<'_> {
             // A retry, because the reply was lost.
             return Ok(());
         }
-        if self.copied.is_some() || self.next_index > 0 {
+        if self.copied.is_some() || self.next_index > 0 || self.length > 0 {
             let words = format!("{} already has content and cannot become a copy of {}", self.claims.path, source.path);
             return Err(Failure::invalid(words));
         }

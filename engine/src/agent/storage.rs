@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A complete block in the memory of a shard. It stays there while `bytes` lives.
+/// A complete block, or a finished range of a block, in the memory of a shard. It stays there while `bytes` lives.
 pub struct SealedBlock {
     /// The content of the block.
     pub bytes: Bytes,
@@ -31,6 +31,13 @@ pub trait Shards: Send + Sync {
     fn drop_file(&self, file: FileKey) -> bool;
     /// Borrows a completely written block from a shard's memory, for reading.
     fn share_block(&self, shard: u16, block: BlockId) -> BoxFuture<'_, Result<SealedBlock, Failure>>;
+    /// Borrows whole sectors of a written block, which need not be sealed yet.
+    fn share_range(
+        &self,
+        shard: u16,
+        block: BlockId,
+        range: Range<usize>,
+    ) -> BoxFuture<'_, Result<SealedBlock, Failure>>;
     /// The sum of the counters of all shards.
     fn counters(&self) -> BoxFuture<'_, Counters>;
     /// The files that have been dirty for longer than `age`.

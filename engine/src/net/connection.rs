@@ -21,7 +21,7 @@ use citius_wire::{
     Detach, Done, Failure, FindSource, FrameBuffer, FrameError, Free, Get, Handle, Head, JoinFiles, Kind, Load, Map,
     MapFile, MapWrite, PATCH_BYTES_MAX, PATCH_RANGES_MAX, PAYLOAD_BYTES_MAX, PRELUDE_BYTES, PUT_BYTES_MAX, Patch,
     Prelude, Publish, Put, Read, ReadAhead, Recall, Reopen, Request, Resident, Restage, Role, Seal, Stage, StageCopy,
-    Staged, Status, Write,
+    StageParts, Staged, Status, Write,
 };
 use futures::future::{Either, LocalBoxFuture, select};
 use std::cell::{Cell, RefCell};
@@ -281,6 +281,9 @@ impl Connection {
             })?,
             Kind::Stage => self.spawn_request(shard, head, async |this, shard, request: Stage| {
                 shard.stage(&*this.file(shard, request.handle)?, request).await.map(|()| Done {})
+            })?,
+            Kind::StageParts => self.spawn_request(shard, head, async |this, shard, request: StageParts| {
+                shard.stage_parts(&*this.file(shard, request.handle)?, request).await.map(|()| Done {})
             })?,
             Kind::Reopen => self.spawn_request(shard, head, async |this, shard, request: Reopen| {
                 shard.reopen(&*this.file(shard, request.handle)?, request.index).map(|()| Done {})

@@ -7,6 +7,7 @@ use crate::cache::{AccessKind, Arrival, EntryId, Event, FilePath, Key, Purpose, 
 use crate::tier::mem::Memory;
 use crate::warm_restart::Label;
 use citius_wire::{BlockId, ClientId, Place};
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::{Deref, Range};
@@ -154,7 +155,7 @@ impl CacheLink {
     }
 
     pub(super) fn begin_write(self: &Rc<Self>) -> Rc<OpenWrite> {
-        Rc::new(OpenWrite { id: WriterId(self.shared.next_number()), link: Rc::clone(self) })
+        Rc::new(OpenWrite { id: WriterId(self.shared.next_number()), link: Rc::clone(self), share: RefCell::default() })
     }
 }
 
@@ -405,12 +406,32 @@ impl Drop for Share {
 pub(super) struct OpenWrite {
     pub(super) id: WriterId,
     link: Rc<CacheLink>,
+    share: RefCell<Weak<OpenShare>>,
 }
+
+/// See [`OpenWrite::share`]. It holds the `OpenWrite` until the block is sealed, and then a [`Share`] of its entry.
+pub(super) struct OpenShare(RefCell<Box<dyn Any>>);
 
 impl OpenWrite {
     /// The purpose of its next pages.
     pub(super) fn purpose(&self, claim_bytes: usize) -> Purpose {
         Purpose::Write { shard: self.link.shard, writer: self.id, claim_bytes: claim_bytes as u64 }
+    }
+
+    /// Keeps the block's pages counted while another thread reads some of them, even if the block is spilled, dropped
+    /// or sealed meanwhile. Writers that need those pages then wait for the upload, and do not give up.
+    pub(super) fn share(self: &Rc<Self>) -> Rc<OpenShare> {
+        let existing = self.share.borrow().upgrade();
+        let share = existing.unwrap_or_else(|| Rc::new(OpenShare(RefCell::new(Box::new(Rc::clone(self))))));
+        self.share.replace(Rc::downgrade(&share));
+        share
+    }
+
+    /// Counts the shared pages as those of the sealed block from now on.
+    pub(super) fn pass_shares_to(&self, entry: &Rc<CacheEntry>) {
+        if let Some(share) = self.share.take().upgrade() {
+            drop(share.0.replace(Box::new(entry.share())));
+        }
     }
 }
 

@@ -2,11 +2,12 @@
 //! to the shards' inboxes.
 
 use super::message::ask;
-use super::{Shard, ShardInbox, ShardMessage};
+use super::{Shard, ShardInbox, ShardMessage, SharedBlock};
 use crate::agent::{HeldBlock, SealedBlock, Shards};
 use bytes::Bytes;
 use citius_wire::{BlockId, Counters, Failure, FileKey, Status};
 use futures::future::BoxFuture;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -37,14 +38,16 @@ impl Shards for Inboxes {
     }
 
     fn share_block(&self, shard: u16, block: BlockId) -> BoxFuture<'_, Result<SealedBlock, Failure>> {
-        Box::pin(async move {
-            let no_answer = || Failure::new(Status::Unavailable, format!("shard {shard} does not answer"));
-            let inbox = self.0.get(usize::from(shard)).ok_or_else(no_answer)?;
-            let answer = ask(inbox, move |shard| shard.share_block(block));
-            let shared =
-                timeout(SHARD_REPLY_TIMEOUT, answer).await.map_err(|_| no_answer())?.map_err(|_| no_answer())??;
-            Ok(SealedBlock { crcs: shared.crcs().to_vec(), bytes: Bytes::from_owner(shared) })
-        })
+        Box::pin(self.borrow(shard, move |shard| shard.share_block(block)))
+    }
+
+    fn share_range(
+        &self,
+        shard: u16,
+        block: BlockId,
+        range: Range<usize>,
+    ) -> BoxFuture<'_, Result<SealedBlock, Failure>> {
+        Box::pin(self.borrow(shard, move |shard| shard.share_range(block, range)))
     }
 
     fn counters(&self) -> BoxFuture<'_, Counters> {
@@ -70,6 +73,18 @@ impl Inboxes {
     /// The blocks in memory that a draining worker should hand over to their next owners.
     pub(crate) async fn blocks_to_hand_on(&self) -> Vec<HeldBlock> {
         self.query(Shard::blocks_to_hand_on).await.into_iter().flatten().collect()
+    }
+
+    async fn borrow(
+        &self,
+        shard: u16,
+        share: impl FnOnce(&Shard) -> Result<SharedBlock, Failure> + Send + 'static,
+    ) -> Result<SealedBlock, Failure> {
+        let no_answer = || Failure::new(Status::Unavailable, format!("shard {shard} does not answer"));
+        let answer = ask(self.0.get(usize::from(shard)).ok_or_else(no_answer)?, share);
+        let shared =
+            timeout(SHARD_REPLY_TIMEOUT, answer).await.map_err(|_| no_answer())?.map_err(|_| no_answer())??;
+        Ok(SealedBlock { crcs: shared.crcs().to_vec(), bytes: Bytes::from_owner(shared) })
     }
 
     /// Sends a message to every shard. Returns false if a shard did not get it, because its inbox is full.

@@ -24,6 +24,7 @@
 //! | `disk` | reads from disk tiers, and lends them blocks to write |
 //! | `kept` | records blocks for the next worker, and verifies those of the previous one |
 //! | `write` | receives blocks of files being written, and hands them to the publisher |
+//! | `parts` | lets the publisher read the parts of a block before the block is sealed |
 //! | `put` | all steps of a write at once, for a small file |
 //! | `scratch` | admits the blocks of scratch files |
 //! | `must_cache` | keeps files that cannot be evicted within quotas and the shares of users |
@@ -34,7 +35,7 @@
 //! | `join_schedule` | decides when a file is joined |
 //! | `file_maps` | keeps the files that clients hold as a whole from taking the room of writers |
 //! | `files` | open files of local under-stores |
-//! | `shared_block` | complete blocks that the publisher is reading |
+//! | `shared_block` | bytes of blocks that the publisher is reading |
 //!
 //! Only the shard's own thread touches its state. `RefCell` borrows never live across an await.
 
@@ -59,6 +60,7 @@ mod memory;
 mod message;
 mod must_cache;
 mod page_sink;
+mod parts;
 mod peer_fetch;
 mod put;
 mod read;

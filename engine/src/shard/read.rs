@@ -71,6 +71,9 @@ impl Shard {
         read: &Read,
         id: u64,
     ) -> Result<Option<WarmRead>, Failure> {
+        if self.is_read_of_open_block(file, read) {
+            return Ok(None);
+        }
         let blocks = self.blocks.borrow();
         let wanted = file.read_range(read.offset, read.length, |block| Some(blocks.stat(block)?.length))?;
         if read.mode == ReadMode::Refetch || self.is_withheld(file, wanted.block) {
@@ -124,6 +127,9 @@ impl Shard {
     /// # Errors
     /// `WrongEpoch`, or the reason why the bytes are not available.
     pub(crate) async fn read_cold(self: &Rc<Self>, file: &Rc<AttachedFile>, read: &Read) -> Result<ColdReply, Failure> {
+        if self.is_read_of_open_block(file, read) {
+            return self.read_open_block(file, read);
+        }
         let wanted =
             file.read_range(read.offset, read.length, |block| Some(self.blocks.borrow().stat(block)?.length))?;
         if self.verify_kept(wanted.block).await

@@ -3,7 +3,8 @@
 //!
 //! This is the read-only counterpart of [`crate::tier::mem::Loans`]. [`SharedBlock`] goes to the other thread, the
 //! shard keeps the [`Span`] that holds the memory, and one flag says that the block was returned. Nothing writes a
-//! complete block, so both threads may read it at once. If [`SharedBlocks`] is dropped while blocks are shared, it
+//! complete block, or the received sectors of an open one (see `parts`), so both threads may read them at once.
+//! If [`SharedBlocks`] is dropped while blocks are shared, it
 //! leaks their memory rather than free it under a reader.
 
 use crate::executor::signal_eventfd;
@@ -18,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Blocks that may be shared at once: all that a publisher stages ahead, for many files.
 pub(crate) const SHARED_BLOCKS_MAX: usize = 4096;
 
-/// A complete block that another thread reads. Dropping it returns it to the shard.
+/// A complete block, or a finished range of a block, that another thread reads. Dropping it returns it to the shard.
 pub(crate) struct SharedBlock {
     start: *const u8,
     length: usize,
@@ -39,7 +40,7 @@ impl AsRef<[u8]> for SharedBlock {
     #[allow(unsafe_code)]
     fn as_ref(&self) -> &[u8] {
         // SAFETY: the bytes stay mapped while this value lives, because `SharedBlocks` holds the span; they are
-        // immutable, because the block is complete.
+        // immutable, because the block is complete, or grows only behind them.
         unsafe { core::slice::from_raw_parts(self.start, self.length) }
     }
 }

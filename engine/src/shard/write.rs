@@ -5,7 +5,7 @@
 //!        --MapWrite--> mapped by a local writer --------------------Seal--> sealed by the kernel, checksummed, dirty
 //!                                                             staged --> may be evicted: the under-store has it
 //! ```
-//! An open block may be in a file instead of memory: see `spill`.
+//! An open block may be in a file instead of memory: see `spill`. Its upload may begin before it is sealed: see `parts`.
 //!
 //! Only one request at a time may write a block. A second request can only be a retry of the first on another
 //! connection, and is refused with `Busy`. A block grows only at its end, so its checksums are computed once, as the
@@ -429,7 +429,7 @@ impl Shard {
                 format!("block {index} of {} has {written} bytes, but the request says {length}", claims.path),
             ));
         }
-        let Storage::Memory(memory, _write) = open.storage else { unreachable!("it was restored, and is locked") };
+        let Storage::Memory(memory, write) = open.storage else { unreachable!("it was restored, and is locked") };
         let memory = match memory {
             // Scratch files are too many to have a memfd each.
             Memory::Block(own) if is_packed(length as usize) && self.is_scratch(claims) => {
@@ -438,6 +438,9 @@ impl Shard {
             memory => memory,
         };
         self.insert_written(claims, block, length, memory, &open.crcs.finish());
+        if let Some(cached) = self.blocks.borrow().memory(block) {
+            write.pass_shares_to(&cached.entry);
+        }
         Ok(())
     }
 
@@ -697,7 +700,7 @@ impl Shard {
     }
 
     /// Sends a step to the publisher, and waits for its result.
-    async fn publisher_step<T>(
+    pub(super) async fn publisher_step<T>(
         &self,
         file: &AttachedFile,
         step: impl FnOnce(oneshot::Sender<Result<T, Failure>>) -> Step,

@@ -107,7 +107,7 @@ pub enum ReadMode {
     /// Like `Cache`, but also fetches again the sectors whose checksum did not match at the reader.
     Refetch = 3,
     /// Fetches nothing: data that is not cached is `NotFound`. A worker reads from the former owner of a block this
-    /// way.
+    /// way, and a publisher from a block that is not sealed yet.
     Resident = 4,
     /// Like `Cache`, but also moves a block that is on disk to memory at once.
     Promote = 5,
@@ -212,6 +212,22 @@ pub struct Stage {
     /// Those that begin in the block, in order. They may reach into later blocks. A block that has no other bytes need
     /// not be written at all.
     pub copied: Vec<CopiedRange>,
+}
+
+/// Tells the publisher how much of the next block its owner has received, so that the whole
+/// [parts](crate::units::PART_BYTES) among those bytes are uploaded before the block is sealed. The block must be written
+/// with [`Write`], and no range of the file may be copied.
+///
+/// This is a hint, and the writer can ignore the reply. The block's [`Stage`] uploads what is left, and reports any
+/// failure.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug)]
+pub struct StageParts {
+    /// The file.
+    pub handle: Handle,
+    /// The block.
+    pub index: u32,
+    /// Bytes in the block so far. A part counts once a whole sector follows it.
+    pub length: u32,
 }
 
 /// Bytes of a file being written that its bucket copies from another of its objects.

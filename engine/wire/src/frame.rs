@@ -140,6 +140,8 @@ kinds! {
     Reopen = 52,
     /// Replaces the staged bytes of such a block.
     Restage = 53,
+    /// Uploads the whole parts of a block that is still being written.
+    StageParts = 54,
 }
 
 /// Flag bits of a frame.

@@ -153,7 +153,7 @@ pub use data::{
     FindSource, FoundSource, Free, Freed, Get, JoinFiles, Load, LoadReason, Map, MapFile, MapMode, MapWrite, Mapped,
     PATCH_BYTES_MAX, PATCH_RANGES_MAX, PUT_BYTES_MAX, Patch, PatchedBlock, Publish, Published, Put, Read, ReadAhead,
     ReadMode, ReadReply, ReadReplyView, Recall, Recalled, Reopen, Resident, ResidentBlock, ResidentReply, Restage,
-    Seal, Stage, StageCopy, Staged, TRANSFER_BYTES_MAX, Write,
+    Seal, Stage, StageCopy, StageParts, Staged, TRANSFER_BYTES_MAX, Write,
 };
 pub use edits::{Edit, NameChange};
 pub use erasures::{Erasure, ErasureCause, Erasures};

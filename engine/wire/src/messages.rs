@@ -69,6 +69,7 @@ requests! {
     Staged: Staged => Done,
     Reopen: Reopen => Done,
     Restage: Restage => Done,
+    StageParts: StageParts => Done,
     Publish: Publish => Published,
     Put: Put => Published,
     Patch: Patch => Done,

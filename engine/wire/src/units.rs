@@ -13,6 +13,8 @@ pub const SECTOR_BYTES: usize = 4 << 10;
 pub const GRAIN_BYTES: usize = 32 << 10;
 /// Bytes of a page, the unit of allocation.
 pub const PAGE_BYTES: usize = 2 << 20;
+/// Bytes of a part of a multipart upload, in a bucket that copies ranges. The parts of huge files are larger.
+pub const PART_BYTES: u32 = 8 << 20;
 /// Bytes of a block, unless its file has another block size.
 pub const BLOCK_BYTES_DEFAULT: u32 = 64 << 20;
 /// The smallest block size that a file can have: one page.

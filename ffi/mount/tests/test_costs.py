@@ -68,6 +68,25 @@ def test_a_file_of_one_megabyte_takes_one_get(lake, here, put):
     assert read == [content]
 
 
+def test_a_file_is_uploaded_before_its_close_and_a_new_header_costs_one_part(lake, here):
+    s3, content = s3_of(lake), random.randbytes(40 << 20)
+    at = {"Bucket": lake.direct.name, "Key": "streamed"}
+
+    def uploads():
+        listed = s3.list_multipart_uploads(Bucket=lake.direct.name, Prefix="streamed")
+        return [upload["UploadId"] for upload in listed.get("Uploads", [])]
+
+    with open(here / "lake/streamed", "wb", buffering=0) as file:
+        file.write(content)
+        [upload] = wait_until(uploads)
+        wait_until(lambda: len(s3.list_parts(**at, UploadId=upload).get("Parts", [])) == 4)
+        os.pwrite(file.fileno(), b"header", 0)
+        cost = lake.cost(file.close)
+    # The last part, the first one again, and the completion with its HEAD.
+    assert cost.requests == 4, cost
+    assert s3.get_object(**at)["Body"].read() == b"header" + content[6:]
+
+
 def test_scattered_reads_fetch_nothing_else(lake, here, put):
     names = [f"tree/{directory}/{file}.jpg" for directory in range(30) for file in range(34 * costs.DIRECTORIES)]
     put(names, b"x")

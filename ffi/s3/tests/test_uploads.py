@@ -38,6 +38,17 @@ def passed_on(far, name, **options):
     return upload, [parts[number] for number in sorted(parts)], content
 
 
+def test_a_put_goes_on_to_the_store_before_its_body_ends(far, direct):
+    content = os.urandom(40 * MIB)
+    connection = far.here.begin("PUT", far.here.path + "f", {"content-length": f"{len(content)}"})
+    connection.send(content[:-MIB])
+    wait_until(lambda: far.sent.value > 32 * MIB)
+    assert direct.names() == []
+    connection.send(content[-MIB:])
+    assert connection.getresponse().status == 200 and direct.get("f") == content
+    assert far.sent.value < len(content) + MIB
+
+
 def test_parts_go_on_to_the_store_as_they_arrive_and_nobody_sees_them(far, direct):
     upload, parts, content = passed_on(far, "new/f", Metadata={"m": "1"})
     assert far.there.names() == direct.names() == []

@@ -9,9 +9,9 @@ use citius_rpc::boxed;
 use citius_wire::{PATCH_BYTES_MAX, PATCH_RANGES_MAX};
 use core::ops::Range;
 
-/// The usual part size of a multipart upload. Server-side copies start at a multiple of it. A copy that started inside
-/// a part would have to read the bytes that fill up that part.
-const PART_BYTES: u64 = 8 << 20;
+/// Server-side copies start at a multiple of the part size. A copy that started inside a part would have to read the
+/// bytes that fill up that part.
+const PART_BYTES: u64 = citius_wire::units::PART_BYTES as u64;
 /// How far ahead one search for the next changed byte looks.
 const SEARCH_BYTES_MAX: u64 = 1 << 30;
 

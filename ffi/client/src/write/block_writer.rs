@@ -186,6 +186,11 @@ impl BlockWriter {
         self.mapped.is_some()
     }
 
+    /// The number of bytes appended so far.
+    pub(super) fn filled(&self) -> u32 {
+        self.filled
+    }
+
     /// Appends bytes, which must fit into the block.
     pub(super) async fn append(&mut self, client: &ClientInner, bytes: &[u8], deadline: Deadline) -> Result<(), Error> {
         if let Some(block) = &mut self.mapped {

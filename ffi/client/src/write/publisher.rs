@@ -1,6 +1,7 @@
 //! The client side of the publisher, the worker component that writes a file into its under-store. The worker that owns
 //! block 0 has this role. The client reports each sealed (complete) block in order, or names a file to copy. The
 //! publisher *stages* the data, which means uploading it invisibly, until the client asks it to publish the file.
+//! The client may also report the parts of a block before it seals the block.
 //!
 //! Only a few block uploads may be outstanding at a time. The writer waits when there are more, so it cannot get far
 //! ahead of the store. All requests can be repeated: a publisher that has already staged a block, or copied or
@@ -12,7 +13,7 @@ use crate::error::Error;
 use crate::write::block_writer::{FailedAttempt, Target, no_worker_for_file};
 use citius_rpc::{Channel, Checkout, Deadline, Fault, STOP_CHECK_INTERVAL, Usage, race};
 use citius_wire::{
-    Closing, CopiedRange, Failure, Handle, Owner, Publish, Published, Restage, Stage, StageCopy, Status,
+    Closing, CopiedRange, Failure, Handle, Owner, Publish, Published, Restage, Stage, StageCopy, StageParts, Status,
 };
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -28,6 +29,8 @@ pub(super) struct Publisher {
     /// The complete blocks whose upload is not confirmed yet, in order. A block without a request id still has to be
     /// reported to the worker that uploads the file.
     staging: VecDeque<StagingBlock>,
+    /// The ids of the unanswered `StageParts` on the connection.
+    parts: Vec<u64>,
 }
 
 struct StagingBlock {
@@ -95,6 +98,28 @@ impl Publisher {
         }
         self.channel.take_if(|_| is_crowded);
         Ok(())
+    }
+
+    /// Tells the publisher that the owner of a block has its first `length` bytes. This does not wait for the reply. If
+    /// the request is lost, the block's `stage` makes up for it.
+    pub(super) async fn stage_parts(&mut self, target: Target<'_>, index: u32, length: u32) -> Result<(), Error> {
+        let mut attempts = Attempts::new(target)?;
+        loop {
+            let failed = match self.receive_staged(&attempts, STAGES_OUTSTANDING_MAX).await {
+                Ok((channel, handle)) => {
+                    let id = channel.queue(&StageParts { handle: *handle, index, length });
+                    match attempts.deadline().limit(channel.flush()).await {
+                        Ok(()) => {
+                            self.parts.push(id);
+                            return Ok(());
+                        }
+                        Err(fault) => (fault, channel.was_idle()),
+                    }
+                }
+                Err(failed) => failed,
+            };
+            self.before_retry(&mut attempts, failed).await?;
+        }
     }
 
     /// Waits until the publisher has taken all blocks so far.
@@ -177,6 +202,7 @@ impl Publisher {
     async fn before_retry(&mut self, attempts: &mut Attempts<'_>, failed: FailedAttempt) -> Result<(), Error> {
         self.channel.take().inspect(|(channel, _)| channel.retire());
         self.staging.iter_mut().for_each(|staging| staging.id = None);
+        self.parts.clear();
         if attempts.deadline().remaining().is_none() && !matches!(failed.0, Fault::TimedOut(_)) {
             // Renew the deadline: the store has been copying for longer than one call may take, and may still be at
             // work.
@@ -186,7 +212,7 @@ impl Publisher {
     }
 
     /// Asks the worker to upload the blocks that it has not been told of yet, and waits until at most `unstaged_max`
-    /// uploads are unconfirmed. Returns the connection and the file's handle on it.
+    /// uploads are unconfirmed. With 0, no reply is outstanding then. Returns the connection and the file's handle on it.
     async fn receive_staged(
         &mut self,
         attempts: &Attempts<'_>,
@@ -197,7 +223,7 @@ impl Publisher {
             None => attempts.target.attach(attempts.owner, Usage::Exclusive, attempts.deadline()).await?,
         };
         let attached = self.channel.insert(attached);
-        let exchange = exchange_stages(&mut attached.0, attached.1, &mut self.staging, unstaged_max);
+        let exchange = exchange_stages(&mut attached.0, attached.1, &mut self.staging, &mut self.parts, unstaged_max);
         attempts.deadline().limit(exchange).await.map_err(|fault| (fault, attached.0.was_idle()))?;
         Ok(attached)
     }
@@ -222,6 +248,7 @@ async fn exchange_stages(
     channel: &mut Channel,
     handle: Handle,
     staging: &mut VecDeque<StagingBlock>,
+    parts: &mut Vec<u64>,
     unstaged_max: usize,
 ) -> Result<(), Fault> {
     for block in staging.iter_mut().filter(|block| block.id.is_none()) {
@@ -233,8 +260,16 @@ async fn exchange_stages(
         }));
     }
     channel.flush().await?;
-    while staging.len() > unstaged_max {
+    while staging.len() > unstaged_max || unstaged_max == 0 && !parts.is_empty() {
         let id = channel.receive(0).await?.request_id;
+        if let Some(at) = parts.iter().position(|part| *part == id) {
+            parts.swap_remove(at);
+            match channel.reply::<StageParts>() {
+                // An older worker does not know the request.
+                Ok(_) | Err(Fault::Failed(_)) => continue,
+                Err(fault) => return Err(fault),
+            }
+        }
         let at = staging.iter().position(|block| block.id == Some(id)).ok_or(Fault::UNKNOWN_REPLY)?;
         channel.reply::<Stage>()?;
         staging.remove(at);

@@ -73,6 +73,7 @@ pub(crate) fn decode(head: &Head<'_>) -> Result<(), FrameError> {
         Kind::Describe => either::<citius_wire::Describe>(head),
         Kind::Load => either::<Load>(head),
         Kind::StageCopy => either::<StageCopy>(head),
+        Kind::StageParts => either::<citius_wire::StageParts>(head),
         Kind::Reopen => either::<citius_wire::Reopen>(head),
         Kind::Restage => either::<citius_wire::Restage>(head),
         Kind::Recall => either::<Recall>(head),
@@ -294,6 +295,8 @@ fn shard_samples(s: &mut Samples) {
     s.answer::<StageCopy>("stage_copy", Ok(Done {}), &[]);
     s.ask("staged", &Staged { handle, index: 1 }, &[]);
     s.answer::<Staged>("staged", Ok(Done {}), &[]);
+    s.ask("stage_parts", &citius_wire::StageParts { handle, index: 1, length: 9 << 20 }, &[]);
+    s.answer::<citius_wire::StageParts>("stage_parts", Ok(Done {}), &[]);
     s.ask("reopen", &citius_wire::Reopen { handle, index: 1 }, &[]);
     s.answer::<citius_wire::Reopen>("reopen", Ok(Done {}), &[]);
     s.ask("restage", &citius_wire::Restage { handle, index: 0, length: 5, changed: vec![0..1, 3..4] }, &[]);

@@ -1,5 +1,6 @@
 //! The calls of a client that begin a write: creates, whole files, and copies within an under-store.
 
+use super::parts::EarlyParts;
 use super::reuse::Reused;
 use super::{AsyncWriter, CreateOptions, Written};
 use crate::client::AsyncClient;
@@ -178,6 +179,7 @@ impl AsyncClient {
             block_filled: 0,
             buffer: Vec::new(),
             length: 0,
+            early_parts: EarlyParts::default(),
             reused: Reused::default(),
             changed_pages: std::collections::BTreeSet::new(),
             is_with_workers: false,

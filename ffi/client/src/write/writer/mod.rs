@@ -9,12 +9,13 @@
 //!
 //! A small file stays in the buffer until it is closed, and is then sent to each worker in a single request (see
 //! `put`). Bytes that another file already has need not be sent (see `reuse`). A draft may change bytes that
-//! were sent already (see `rewrite`).
+//! were sent already (see `rewrite`). The upload to a bucket does not wait for a block to fill (see `parts`).
 //!
 //! Nothing is guaranteed before [`AsyncWriter::close`] returns. The first failure is final: all later calls return it,
 //! the master discards the file, and no reader ever sees a part of it.
 
 mod create;
+mod parts;
 mod reuse;
 mod rewrite;
 
@@ -36,6 +37,7 @@ use citius_wire::{
 };
 use core::fmt;
 use core::pin::pin;
+use parts::EarlyParts;
 use reuse::Reused;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -99,6 +101,7 @@ pub struct AsyncWriter {
     block_filled: u32,
     buffer: Vec<u8>,
     length: u64,
+    early_parts: EarlyParts,
     reused: Reused,
     /// The pages of the file that have changed since they were sent, by their offsets.
     changed_pages: BTreeSet<u64>,
@@ -362,17 +365,19 @@ impl AsyncWriter {
     /// allows newly opened replicas to be written through mapped memory.
     #[boxed]
     async fn send(&mut self, bytes: &[u8], use_map: bool, deadline: Deadline) -> Result<(), Error> {
-        let Self { client, routes, created, copies, index, block_filled, .. } = self;
+        let is_early = self.uploads_parts_early();
+        let Self { client, routes, created, copies, index, block_filled, early_parts, .. } = self;
         if !copies.is_empty() {
             for copy in copies {
                 copy.append(client, bytes, deadline).await?;
             }
-            return Ok(());
+            return self.report_parts(deadline).await;
         }
         // Map a block only once the file has proved to be large, because a mapped block takes all of its memory at once
         // and cannot be spilled to disk.
         let is_large = *index > 0 || *block_filled >= created.block_bytes / 2;
-        let use_map = use_map && is_large && client.config.map;
+        let is_fast = early_parts.open_block(client.config.runtime.now());
+        let use_map = use_map && is_large && (is_fast || !is_early) && client.config.map;
         for holder in replication::holders(routes, created, *index)? {
             // Workers grant memory when the first bytes arrive. Wait for the previous worker's grant before asking the
             // next worker. All writers thus take memory in the same order, and cannot deadlock.

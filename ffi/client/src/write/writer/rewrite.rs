@@ -20,10 +20,7 @@ impl AsyncWriter {
     /// Records that sent bytes change, and returns true, if that is cheaper than a new writer: the upload has begun, and
     /// goes to a bucket that handles parts one by one. Call [`AsyncWriter::send_changes`] before the close.
     pub(crate) fn note_change(&mut self, range: Range<u64>) -> bool {
-        let can_change = self.index > 0
-            && self.created.write_type.is_persisted_at_close()
-            && self.created.copies_within.is_some()
-            && self.created.block_bytes == BLOCK_BYTES_DEFAULT;
+        let can_change = self.has_begun_upload() && self.has_replaceable_parts();
         if can_change {
             self.changed_pages.extend((range.start / PAGE * PAGE..range.end.min(self.length)).step_by(PAGE_BYTES));
             self.reused.has_any = true;
