@@ -98,7 +98,7 @@ fn writes_renames_and_deletes_reach_the_bucket() {
     wait_listing(&local, &["hollow/"]);
 }
 
-/// S3 copies a large file within its bucket, and Citius transfers no data, unless the copy must be cached.
+/// S3 copies a large file within its bucket, and Citius uploads nothing. It downloads only a copy that must be cached.
 #[test]
 fn cp_within_a_bucket_uses_server_side_copy() {
     let prefix = Prefix::new("copy");
@@ -109,14 +109,20 @@ fn cp_within_a_bucket_uses_server_side_copy() {
     assert!(prefix.get("copy").unwrap() == large);
     let said = local.fails(1, &["cp", "/data/large", "/data/copy"]);
     assert!(said.contains("/data/copy already exists"), "{said}");
-    local.requests("/data");
-    let traffic = local.under_store("/data");
-    assert_eq!((traffic["read_bytes"].as_u64(), traffic["write_bytes"].as_u64()), (Some(0), Some(0)), "{traffic}");
+    let client = local.client();
+    client.copy(&client.open("/data/large").unwrap(), "/data/by-library", Default::default(), &|_| true).unwrap();
+    assert!(prefix.get("by-library").unwrap() == large);
+    let read_and_written = || {
+        local.requests("/data");
+        ["read_bytes", "write_bytes"].map(|name| local.under_store("/data")[name].as_u64().unwrap())
+    };
+    assert_eq!(read_and_written(), [0, 0]);
     assert_eq!(local.json(&["stat", "/data/copy"])["cached_bytes"], 0);
 
     local.run(&["cp", "--force", "--write-type", "cache-through", "/data/large", "/data/copy"]);
     assert_eq!(local.json(&["stat", "/data/copy"])["cached_bytes"], large.len());
     assert!(prefix.get("copy").unwrap() == large);
+    assert_eq!(read_and_written(), [large.len() as u64, 0]);
 }
 
 /// Regression: such a move downloaded and uploaded the object. Only a server-side copy keeps the object's encryption

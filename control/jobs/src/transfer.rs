@@ -9,8 +9,8 @@ use crate::attempt::Attempt;
 use crate::share::{self, Entry};
 use citius_client::closed_mode;
 use citius_client::{
-    Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, Expected, File, FileKey, Status,
-    Time, WriteType, is_link, none_if_missing,
+    Acl, AclChange, AclEdit, Attributes, Client, CreateOptions, EntryKind, Error, Expected, File, FileKey, LoadScope,
+    Status, Time, WriteType, is_link, none_if_missing,
 };
 use citius_wire::{AclTag, JobKind, JobOperation, Moved, NamespacePath, SYMLINK_MODE, Tally, is_at_or_below};
 use std::cell::{Cell, RefCell};
@@ -18,6 +18,10 @@ use std::time::{Duration, Instant};
 
 /// Size of a read or write.
 const CHUNK_BYTES: usize = 4 << 20;
+/// A copy that must be cached is read and written up to this length. A bucket copies a longer one, which is then loaded.
+const READ_COPY_BYTES_MAX: u64 = 1 << 20;
+/// The blocks of such a copy that are loaded at once.
+const LOADED_BLOCKS_MAX: usize = 4;
 /// How often a task copies a file that changes meanwhile.
 const COPIES_MAX: u32 = 3;
 /// How often a repeated task tries a target that is being written.
@@ -302,16 +306,30 @@ impl Transfer<'_> {
             return self.write_link(source, options, attributes);
         }
         let counted = Cell::from_mut(&mut self.bytes_counted);
+        let has_read = Cell::new(false);
         let on_progress = |bytes| {
+            has_read.set(bytes > 0);
             attempt.recount(counted.replace(bytes), bytes);
             !attempt.should_stop()
         };
-        let written = match write_type {
-            Some(WriteType::CacheThrough) => {
-                attempt.client.copy_by_reading(source, &self.to, options, &attributes, &on_progress)
-            }
-            _ => attempt.client.copy_with_attributes(source, &self.to, options, &attributes, &on_progress),
+        let is_cached = write_type == Some(WriteType::CacheThrough);
+        let is_large_object = || source.as_async().is_in_bucket() && source.len() > READ_COPY_BYTES_MAX;
+        let written = if is_cached && !is_large_object() {
+            attempt.client.copy_by_reading(source, &self.to, options, &attributes, &on_progress)
+        } else {
+            attempt.client.copy_with_attributes(source, &self.to, options, &attributes, &on_progress)
         }?;
+        if is_cached && !has_read.get() && written.length > READ_COPY_BYTES_MAX {
+            // The bucket has made the copy. It is complete even if the cache has no room for it.
+            let (mut path, should_continue) = (Some(&self.to), || !attempt.should_stop());
+            attempt.client.load_all_while(
+                LoadScope::Owners,
+                LOADED_BLOCKS_MAX,
+                |_| path.take(),
+                |_, _| {},
+                &should_continue,
+            );
+        }
         self.set_progress(written.length);
         Ok(written.version)
     }
