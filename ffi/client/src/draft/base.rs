@@ -3,17 +3,16 @@
 //! Versions that only add bytes to their predecessors form a [`Series`]. Each version records its series in a property,
 //! so a reader can tell an append by another host from a replacement.
 
-use super::LocalCopy;
+use super::local_copy::LocalCopy;
+use crate::client::AsyncClient;
+use crate::error::{Error, none_if_missing};
+use crate::read::file::AsyncFile;
 use crate::read::version::is_same_content;
-use crate::{AsyncClient, AsyncFile, Error, FileKey, Status, none_if_missing};
+use crate::write::metadata::SERIES_PROPERTY;
 use citius_rpc::boxed;
-use citius_wire::{
-    LABEL_PROPERTY, PARTS_PROPERTY, POSIX_PROPERTIES, Properties, TagLookup, is_storage_setting, stable_hash,
-};
+use citius_wire::{FileKey, Status, stable_hash};
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::OnceCell;
-
-const SERIES_PROPERTY: &str = "appended-to";
 
 /// A chain of versions, each made by appending to the one before.
 #[derive(Clone, Copy)]
@@ -119,21 +118,6 @@ impl Base {
         };
         self.file.get_or_try_init(open).await
     }
-}
-
-/// Returns the metadata that carries over from a file to an edited version or a copy.
-pub(crate) async fn lasting_metadata(file: &AsyncFile) -> Result<Properties, Error> {
-    let mut metadata = file.metadata(TagLookup::IfCounted).await?;
-    metadata.retain(|(name, _)| ![SERIES_PROPERTY, PARTS_PROPERTY, LABEL_PROPERTY].contains(&name.as_str()));
-    // The new object gets these from the attributes of its own path.
-    metadata.retain(|(name, _)| !POSIX_PROPERTIES.contains(&name.as_str()));
-    Ok(metadata)
-}
-
-/// Whether a file has a storage setting that a new object may not get by default. SSE-S3 does not count, because Amazon
-/// gives every object at least that.
-pub(crate) fn has_own_settings(metadata: &Properties) -> bool {
-    metadata.iter().any(|(name, value)| is_storage_setting(name) && value != "AES256")
 }
 
 /// Opens a file; `None` if nothing is at its path.

@@ -5,9 +5,12 @@ use super::base::{Base, FileVersion};
 use super::spool::Need;
 use super::state::{Phase, Step};
 use super::{CHUNK_BYTES, Draft, Owner, SpoolSpace, TrackedFile};
-use crate::{AsyncFile, Attributes, CopyTarget, CreateOptions, Error, FileKey, WriteType};
+use crate::error::Error;
+use crate::read::file::AsyncFile;
+use crate::transfer::copy::CopyTarget;
+use crate::write::writer::CreateOptions;
 use citius_rpc::boxed;
-use citius_wire::ClientId;
+use citius_wire::{Attributes, ClientId, FileKey, WriteType};
 
 impl Draft {
     /// Creates a draft without changes for a file opened on a FUSE mount. No request is sent. `holder` identifies the

@@ -1,9 +1,12 @@
 //! A new version reaches only one name of a file, so the master refuses the writes of a draft whose file has a hard link.
 
-use super::TrackedFile;
-use crate::{AsyncClient, AsyncFile, CreateOptions, Error, Status, WriteTerms};
+use super::tracked::TrackedFile;
+use crate::client::AsyncClient;
+use crate::error::Error;
+use crate::read::file::AsyncFile;
+use crate::write::writer::CreateOptions;
 use citius_rpc::boxed;
-use citius_wire::Expected;
+use citius_wire::{Expected, Status, WriteTerms};
 
 impl AsyncClient {
     /// Checks that an open file can be changed in place, so that a program learns of a refusal before it writes. This

@@ -1,8 +1,10 @@
 //! A copy of an open file in the spool, for a file that the cluster may lose.
 
 use super::spool::{Need, Spool, SpoolSpace};
-use crate::{AsyncFile, Error, FileKey};
+use crate::error::Error;
+use crate::read::file::AsyncFile;
 use citius_rpc::{boxed, yield_now};
+use citius_wire::FileKey;
 
 const PIECE_BYTES: u64 = 1 << 20;
 

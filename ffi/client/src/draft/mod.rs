@@ -53,7 +53,6 @@ mod unclosed;
 mod write_back;
 
 pub use base::{FileVersion, open_if_there};
-pub(crate) use base::{has_own_settings, lasting_metadata};
 pub use local_copy::LocalCopy;
 pub use log_schedule::{LOG_CHECK_INTERVAL, LogSchedule};
 pub use saved::SavedDraft;
@@ -62,10 +61,13 @@ pub use spool::SpoolSpace;
 pub use state::FILE_BYTES_MAX;
 pub use tracked::TrackedFile;
 
-use crate::{AsyncClient, AsyncFile, AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteType};
+use crate::client::AsyncClient;
+use crate::error::Error;
+use crate::read::file::AsyncFile;
+use crate::write::writer::{AsyncWriter, CreateOptions};
 use base::{Base, open_to_edit};
 use citius_rpc::boxed;
-use citius_wire::{ClientId, Properties};
+use citius_wire::{Attributes, ClientId, FileKey, Properties, Status, WriteType};
 use spool::{Need, Spool};
 use state::{Phase, Progress, Refusal, Resize, Route, State, Step};
 

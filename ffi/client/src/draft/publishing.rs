@@ -3,13 +3,15 @@
 //! the spool, the local copy of the changes.
 
 use super::attempts::Attempts;
-use super::base::{Base, FileVersion, Series, has_own_settings, lasting_metadata};
+use super::base::{Base, FileVersion, Series, open_if_there};
 use super::state::{Found, Interim, Phase, State, Step, Verdict};
 use super::streaming::End;
-use super::{Draft, Owner, open_if_there};
-use crate::{AsyncWriter, Attributes, CreateOptions, Error, FileKey, Status, WriteTerms, WriteType};
+use super::{Draft, Owner};
+use crate::error::Error;
+use crate::write::metadata::{has_own_settings, lasting_metadata};
+use crate::write::writer::{AsyncWriter, CreateOptions};
 use citius_rpc::{Runtime, boxed};
-use citius_wire::{Claiming, ClientId, Expected, is_at_or_below};
+use citius_wire::{Attributes, Claiming, ClientId, Expected, FileKey, Status, WriteTerms, WriteType, is_at_or_below};
 use std::time::{Duration, Instant};
 
 /// The retry state of one call, and the clock that it is measured by.
@@ -82,7 +84,7 @@ impl Draft {
     }
 
     /// The modification time that was set for the next version.
-    pub fn set_time(&self) -> Option<crate::Time> {
+    pub fn set_time(&self) -> Option<citius_wire::Time> {
         self.attributes.modified
     }
 

@@ -4,9 +4,9 @@
 use super::spool::Spool;
 use super::state::State;
 use super::{Draft, SpoolSpace};
-use crate::{Attributes, Error, FileKey, WriteTerms};
+use crate::error::Error;
 use citius_rpc::boxed;
-use citius_wire::{Claiming, Layout, append_archive, read_archive};
+use citius_wire::{Attributes, Claiming, FileKey, Layout, WriteTerms, append_archive, read_archive};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The magic prefix that marks a header as encoded with `Layout::WithTable`. A header with `Layout::Plain` has no

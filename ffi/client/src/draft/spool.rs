@@ -3,9 +3,9 @@
 
 use super::spool_file::{DraftFolder, Loaded, SpoolFile, descriptors_max};
 use super::spool_usage::{Holder, Usage};
-use crate::{Error, Status};
+use crate::error::Error;
 use citius_rpc::{memory_budget, usable_memory};
-use citius_wire::LimitUse;
+use citius_wire::{LimitUse, Status};
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use memmap2::Mmap;

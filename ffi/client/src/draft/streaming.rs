@@ -4,7 +4,8 @@
 
 use super::spool::Chunk;
 use super::{CHUNK_BYTES, Draft};
-use crate::{AsyncFile, Error};
+use crate::error::Error;
+use crate::read::file::AsyncFile;
 use citius_rpc::boxed;
 use citius_wire::{PATCH_BYTES_MAX, PATCH_RANGES_MAX};
 use core::ops::Range;

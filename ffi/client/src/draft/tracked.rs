@@ -1,10 +1,13 @@
 //! Tracks which version of an open file is being read, and the file's path after renames. Files that are open read-only
 //! need only this state, and no draft.
 
-use super::LocalCopy;
 use super::base::{Base, FileVersion, open_if_there, open_to_edit};
-use crate::{AsyncClient, AsyncFile, Error, NamespacePath, StableId, none_if_missing};
+use super::local_copy::LocalCopy;
+use crate::client::AsyncClient;
+use crate::error::{Error, none_if_missing};
+use crate::read::file::AsyncFile;
 use citius_rpc::boxed;
+use citius_wire::{NamespacePath, StableId};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Presence {

@@ -3,7 +3,8 @@
 use super::Draft;
 use super::spool::{Spool, SpoolSpace};
 use super::state::Phase;
-use crate::{Error, Expected, Status, WriteTerms, none_if_missing};
+use crate::error::{Error, none_if_missing};
+use citius_wire::{Expected, Status, WriteTerms};
 
 impl Draft {
     /// Keeps a copy of further writes in `space`, so that [`Draft::publish_log`] can fail without losing them. Does

@@ -3,6 +3,7 @@
 use super::Draft;
 use super::spool::Need;
 use super::state::{Progress, State};
+use crate::error::Error;
 
 impl Draft {
     /// As [`Draft::create_exclusively`], but without contacting the master. The caller must know that the name is free,
@@ -30,7 +31,7 @@ impl Draft {
     }
 
     /// The CRC32 of the content, which must all be in the spool.
-    pub(crate) fn checksum(&self) -> Result<u32, crate::Error> {
+    pub(crate) fn checksum(&self) -> Result<u32, Error> {
         self.spool.checksum(self.length())
     }
 }

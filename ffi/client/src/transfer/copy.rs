@@ -4,6 +4,7 @@ use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::read::file::AsyncFile;
 use crate::read::version::{Version, version_changed};
+use crate::write::metadata::{has_own_settings, lasting_metadata};
 use crate::write::writer::{AsyncWriter, CreateOptions, Written};
 use citius_wire::{Acl, AclChange, Attributes, FileKey, Permissions, Status, WriteTerms};
 
@@ -74,9 +75,9 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::copy_by_reading`].
     pub async fn copy_from_cache(&self, from: &AsyncFile, target: CopyTarget<'_>) -> Result<Written, Error> {
-        let mut properties = crate::draft::lasting_metadata(from).await?;
+        let mut properties = lasting_metadata(from).await?;
         // The target may be in another store, where the source's key or storage class means nothing.
-        if crate::draft::has_own_settings(&properties) {
+        if has_own_settings(&properties) {
             return self.copy_to(from, target, |_| true).await;
         }
         properties.retain(|(name, _)| !citius_wire::is_storage_setting(name));

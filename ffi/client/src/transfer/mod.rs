@@ -8,3 +8,4 @@ pub(crate) mod persist;
 pub(crate) mod residency;
 mod small_reads;
 mod small_writes;
+mod store_copy;

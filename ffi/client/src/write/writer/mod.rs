@@ -7,44 +7,40 @@
 //!                          └─► Commit at the workers, then Complete (async-through; each block goes to two workers)
 //! ```
 //!
-//! A small file stays in the buffer until it is closed, and is then sent to each worker in a single request (see
-//! `put`). Bytes that another file already has need not be sent (see `reuse`). A draft may change bytes that
-//! were sent already (see `rewrite`). The upload to a bucket does not wait for a block to fill (see `parts`).
+//! | file | step |
+//! |---|---|
+//! | `create` | gets the path from the master |
+//! | `streaming` | sends appended bytes to workers, and has their parts uploaded |
+//! | `reuse` | takes bytes that another file already has, without sending them |
+//! | `rewrite` | changes bytes that were sent already, for a draft |
+//! | `closing` | completes the file. A small one stays in the buffer until then, and takes one request (see `put`) |
 //!
 //! Nothing is guaranteed before [`AsyncWriter::close`] returns. The first failure is final: all later calls return it,
 //! the master discards the file, and no reader ever sees a part of it.
 
+mod closing;
 mod create;
-mod parts;
 mod reuse;
 mod rewrite;
+mod streaming;
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::routes::Routes;
 use crate::cluster::session::KeptClaim;
-use crate::config::{ABORT_TIMEOUT, WRITE_PIECE_BYTES};
+use crate::config::ABORT_TIMEOUT;
 use crate::error::Error;
-use crate::read::version::Version;
-use crate::write::block_writer::{BlockWriter, Target};
+use crate::write::block_writer::BlockWriter;
+use crate::write::early_parts::EarlyParts;
 use crate::write::publisher::Publisher;
-use crate::write::put::put;
-use crate::write::replication;
+use crate::write::reused::Reused;
 use crate::write::unfinished::Unfinished;
-use citius_rpc::{Deadline, Server, Spent, boxed, note_store_wait, yield_now};
+use citius_rpc::boxed;
 use citius_wire::{
-    Attributes, CallKind, Closing, Created, FileKey, NamespacePath, ObjectChange, Operation, Outcome, PUT_BYTES_MAX,
-    Properties, Published, Status, TRANSFER_BYTES_MAX, WriteTerms, WriteType,
+    Created, FileKey, NamespacePath, ObjectChange, Operation, Properties, Status, WriteTerms, WriteType,
 };
 use core::fmt;
-use core::pin::pin;
-use parts::EarlyParts;
-use reuse::Reused;
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// Less than the smallest part of a multipart upload.
-const EARLY_UPLOAD_BYTES_MIN: u32 = 4 << 20;
 
 /// Options for creating a file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,7 +84,7 @@ pub struct AsyncWriter {
     client: Arc<ClientInner>,
     path: NamespacePath,
     created: Created,
-    /// Whether the create may be [provisional](Claiming::Provisional).
+    /// Whether the create may be [provisional](citius_wire::Claiming::Provisional).
     is_provisional: bool,
     routes: Arc<Routes>,
     lease: KeptClaim,
@@ -130,63 +126,6 @@ impl AsyncWriter {
     /// The number of bytes written so far.
     pub fn position(&self) -> u64 {
         self.length
-    }
-
-    /// Appends all of `bytes` to the file.
-    ///
-    /// Waits while the worker has no room for the data, or while the under-store is behind by several blocks, for at
-    /// most [`Config::transfer_timeout`](crate::Config::transfer_timeout).
-    ///
-    /// # Errors
-    /// The first failure of this writer. All later calls return the same error.
-    pub async fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let client = Arc::clone(&self.client);
-        let (result, spent) = client.timed(pin!(self.fill_blocks(bytes))).await;
-        client.count_write(&self.path, spent, if result.is_ok() { bytes.len() } else { 0 });
-        result
-    }
-
-    async fn fill_blocks(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
-        while !bytes.is_empty() {
-            self.check_failure()?;
-            let room = (self.created.block_bytes - self.block_filled) as usize;
-            let (part, rest) = bytes.split_at(bytes.len().min(room));
-            self.is_interrupted = true;
-            if self.reused.has_unread() {
-                let result = self.send_unread().await;
-                self.record_failure(result).await?;
-                self.is_interrupted = true;
-            }
-            let result = self.fill_block(part).await;
-            self.record_failure(result).await?;
-            bytes = rest;
-        }
-        Ok(())
-    }
-
-    /// Completes the file. When this returns, the data is where the write type requires it, and readers see the file.
-    ///
-    /// Gives up after [`Config::transfer_timeout`](crate::Config::transfer_timeout) without progress.
-    ///
-    /// # Errors
-    /// The first failure of this writer. The file is then not acknowledged. It is discarded, unless it was already
-    /// complete when the failure occurred.
-    pub async fn close(self) -> Result<Written, Error> {
-        self.close_with(&[]).await
-    }
-
-    /// Appends `last` and closes the file. If that is all of a small file, it is sent without a copy.
-    async fn close_with(mut self, last: &[u8]) -> Result<Written, Error> {
-        let written = self.complete(last, Attributes::default()).await;
-        self.discard().await;
-        written
-    }
-
-    /// Whether `more` bytes take the file past the length from which its upload may begin before the close.
-    pub(crate) fn starts_upload(&self, more: usize) -> bool {
-        let threshold = self.created.block_bytes.min(EARLY_UPLOAD_BYTES_MIN).into();
-        self.created.write_type.is_persisted_at_close()
-            && (self.length + 1..=self.length + more as u64).contains(&threshold)
     }
 
     pub(crate) fn write_type(&self) -> WriteType {
@@ -233,49 +172,8 @@ impl AsyncWriter {
         self.unfinished.discard_by(|file| Operation::RestartWrite { file }).await;
     }
 
-    /// As [`AsyncWriter::close_with`], with further attributes. It is left to the caller to discard the file after a
-    /// failure.
-    #[boxed]
-    pub(crate) async fn complete(&mut self, last: &[u8], attributes: Attributes) -> Result<Written, Error> {
-        let content = self.end_content(last).await?;
-        self.is_interrupted = true;
-        let (result, spent) = Arc::clone(&self.client).timed(self.finish(content.as_deref(), attributes)).await;
-        self.client.count_at(CallKind::Close, self.path.as_str(), spent);
-        let Published { file: version, etag, encryption, .. } = self.record_failure(result).await?;
-        self.unfinished.keep();
-        Ok(Written {
-            path: self.path.to_string(),
-            length: self.length,
-            version,
-            write_type: self.created.write_type,
-            etag,
-            encryption,
-        })
-    }
-
-    /// Sends all remaining content to the workers, for a file whose close does not wait for the under-store. Closing
-    /// the file afterwards takes only one entry in the master's log.
-    pub(crate) async fn prepare_close(&mut self) -> Result<(), Error> {
-        let content = self.end_content(&[]).await?;
-        self.is_interrupted = true;
-        let (result, spent) = Arc::clone(&self.client).timed(self.leave_with_workers(content.as_deref())).await;
-        self.client.count_at(CallKind::Close, self.path.as_str(), spent);
-        self.record_failure(result).await
-    }
-
-    /// The request that closes the file, once the workers have its content. It fails unless the write `after` is closed.
-    pub(crate) fn closing(&self, attributes: &Attributes, after: Option<FileKey>) -> Operation {
-        let attributes = (!attributes.is_empty()).then(|| Box::new(attributes.clone()));
-        Operation::Complete { file: self.created.file, length: self.length, attributes, after }
-    }
-
-    /// Records that the master has accepted that request.
-    pub(crate) fn note_closed(&mut self) {
-        self.unfinished.keep();
-    }
-
-    /// Has the master log a [provisional](Claiming::Provisional) create. Returns whether the write is now certain to
-    /// outlast a change of leader.
+    /// Has the master log a [provisional](citius_wire::Claiming::Provisional) create. Returns whether the write is now
+    /// certain to outlast a change of leader.
     #[boxed]
     pub(crate) async fn confirm(&self) -> bool {
         let ask = || self.client.execute(Operation::PersistedKey { file: self.key() }, self.client.deadline());
@@ -292,205 +190,6 @@ impl AsyncWriter {
     pub(crate) async fn discard(&mut self) {
         self.copies.clear();
         self.unfinished.discard().await;
-    }
-
-    /// Has the under-store copy `source` as the whole content of the file. If the copy fails, `close` reports the
-    /// error.
-    async fn copy(&mut self, source: &Version, should_continue: &impl Fn() -> bool) {
-        debug_assert_eq!(self.length, 0);
-        let Self { client, routes, created, lease, publisher, .. } = self;
-        let target = Target { client, routes, created };
-        let access = source.access();
-        let should_continue = || should_continue() && lease.lost().is_none();
-        let mut copied = publisher.copy(target, &access.capability, &should_continue).await;
-        if copied.as_ref().is_err_and(|error| error.status() == Status::CapabilityExpired) {
-            copied = match source.renew(client, &access, client.deadline()).await {
-                Ok(()) => publisher.copy(target, &source.access().capability, &should_continue).await,
-                failed => failed,
-            };
-        }
-        let copied = copied.map_err(|error| lease.lost().unwrap_or(error));
-        drop(self.record_failure(copied).await);
-        self.length = source.info.length;
-    }
-
-    /// Writes bytes that fit into the current block, and ends the block when it is full.
-    async fn fill_block(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
-        if self.is_with_workers || self.length < u64::from(self.index) * u64::from(self.created.block_bytes) {
-            return Err(Error::new(Status::InvalidArgument, "the file has all of its content: close it"));
-        }
-        // Use the long deadline, because the worker may have no room until other writers' blocks have reached their
-        // under-store.
-        let deadline = self.client.transfer_deadline();
-        self.block_filled += bytes.len() as u32;
-        self.length += bytes.len() as u64;
-        while !bytes.is_empty() {
-            if self.is_mapped() {
-                debug_assert!(self.buffer.is_empty());
-                self.send(bytes, true, deadline).await?;
-                break;
-            }
-            if self.buffer.is_empty() && bytes.len() >= WRITE_PIECE_BYTES {
-                // This write may be a whole `must-cache` file. Sending it in one frame tells the worker how much memory
-                // to allocate.
-                let is_whole = self.created.write_type == WriteType::MustCache
-                    && self.length == bytes.len() as u64
-                    && self.length <= TRANSFER_BYTES_MAX.into();
-                let (piece, rest) = bytes.split_at(if is_whole { bytes.len() } else { WRITE_PIECE_BYTES });
-                self.send(piece, true, deadline).await?;
-                bytes = rest;
-                // Let other tasks run, because this loop never waits while the worker keeps accepting bytes.
-                yield_now().await;
-                continue;
-            }
-            let (part, rest) = bytes.split_at(bytes.len().min(WRITE_PIECE_BYTES - self.buffer.len()));
-            self.buffer.extend_from_slice(part);
-            bytes = rest;
-            if self.buffer.len() == WRITE_PIECE_BYTES {
-                self.flush_buffer(true, deadline).await?;
-            }
-        }
-        if self.block_filled == self.created.block_bytes {
-            self.end_block().await?;
-        }
-        Ok(())
-    }
-
-    /// Whether all copies of the current block are mapped, so that small writes need no buffering.
-    fn is_mapped(&self) -> bool {
-        !self.copies.is_empty() && self.copies.iter().all(BlockWriter::is_mapped)
-    }
-
-    /// Sends bytes to all replicas of the current block, and first opens them on their workers if needed. `use_map`
-    /// allows newly opened replicas to be written through mapped memory.
-    #[boxed]
-    async fn send(&mut self, bytes: &[u8], use_map: bool, deadline: Deadline) -> Result<(), Error> {
-        let is_early = self.uploads_parts_early();
-        let Self { client, routes, created, copies, index, block_filled, early_parts, .. } = self;
-        if !copies.is_empty() {
-            for copy in copies {
-                copy.append(client, bytes, deadline).await?;
-            }
-            return self.report_parts(deadline).await;
-        }
-        // Map a block only once the file has proved to be large, because a mapped block takes all of its memory at once
-        // and cannot be spilled to disk.
-        let is_large = *index > 0 || *block_filled >= created.block_bytes / 2;
-        let is_fast = early_parts.open_block(client.config.runtime.now());
-        let use_map = use_map && is_large && (is_fast || !is_early) && client.config.map;
-        for holder in replication::holders(routes, created, *index)? {
-            // Workers grant memory when the first bytes arrive. Wait for the previous worker's grant before asking the
-            // next worker. All writers thus take memory in the same order, and cannot deadlock.
-            if let Some(previous) = copies.last_mut() {
-                previous.flush(client, deadline).await?;
-            }
-            let target = Target { client, routes, created };
-            let mut copy = BlockWriter::open(target, holder, *index, use_map, deadline).await?;
-            copy.append(client, bytes, deadline).await?;
-            copies.push(copy);
-        }
-        Ok(())
-    }
-
-    async fn flush_buffer(&mut self, use_map: bool, deadline: Deadline) -> Result<(), Error> {
-        if self.buffer.is_empty() {
-            return Ok(());
-        }
-        let buffer = core::mem::take(&mut self.buffer);
-        let result = self.send(&buffer, use_map, deadline).await;
-        self.buffer = buffer;
-        self.buffer.clear();
-        result
-    }
-
-    /// Seals the current block and, if the write type requires it, starts its upload to the under-store. The next write
-    /// starts a new block.
-    #[boxed]
-    async fn end_block(&mut self) -> Result<(), Error> {
-        // Use the long deadline, because the last writes of a block may have to wait for memory too.
-        let deadline = self.client.transfer_deadline();
-        self.flush_buffer(false, deadline).await?;
-        if !self.reused.forget_unread() && self.copies.is_empty() {
-            return Err(Error::new(Status::Internal, "tried to seal a block without data"));
-        }
-        for copy in self.copies.drain(..) {
-            let length = copy.seal(&self.client).await?;
-            debug_assert_eq!(length, self.block_filled);
-        }
-        if self.created.write_type.is_persisted_at_close() {
-            let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
-            self.publisher.stage(target, self.index, self.block_filled, self.reused.take_ranges()).await?;
-        }
-        self.block_filled = 0;
-        self.index = self.index.checked_add(1).ok_or_else(|| {
-            Error::new(Status::InvalidArgument, "the file has too many blocks: use a larger block size")
-        })?;
-        Ok(())
-    }
-
-    /// Whether the close sends the whole file with a single put, if the file ends at `length`.
-    pub(crate) fn can_put(&self, length: u64) -> bool {
-        self.buffer.len() as u64 == self.length && length <= PUT_BYTES_MAX as u64
-    }
-
-    /// Takes the last bytes of the file. Returns its content, which is then not sent yet, if that fits into a single put.
-    async fn end_content<'a>(&mut self, last: &'a [u8]) -> Result<Option<Cow<'a, [u8]>>, Error> {
-        self.check_failure()?;
-        if self.has_changes() {
-            return Err(Error::new(Status::Internal, "tried to close a file whose changes were not sent"));
-        }
-        if self.length == 0 && !last.is_empty() && !self.is_with_workers && self.can_put(last.len() as u64) {
-            self.length = last.len() as u64;
-            self.client.count_write(&self.path, Spent::default(), last.len());
-            return Ok(Some(last.into()));
-        }
-        if !last.is_empty() {
-            self.append(last).await?;
-        }
-        Ok(self.can_put(self.length).then(|| core::mem::take(&mut self.buffer).into()))
-    }
-
-    /// Publishes the file, or leaves it with the workers and tells the master. `content` is from `end_content`.
-    #[boxed]
-    async fn finish(&mut self, content: Option<&[u8]>, attributes: Attributes) -> Result<Published, Error> {
-        if self.created.write_type.is_persisted_at_close() {
-            return self.deliver(content, attributes).await;
-        }
-        self.leave_with_workers(content).await?;
-        match self.client.execute(self.closing(&attributes, None), self.client.deadline()).await? {
-            Outcome::Done => Ok(Published::of(self.created.file)),
-            _ => Err(self.client.protocol_error("its reply to completing a file is of another kind")),
-        }
-    }
-
-    #[boxed]
-    async fn leave_with_workers(&mut self, content: Option<&[u8]>) -> Result<(), Error> {
-        if core::mem::replace(&mut self.is_with_workers, true) {
-            return Ok(());
-        }
-        self.send_patches().await?;
-        self.deliver(content, Attributes::default()).await.map(drop)
-    }
-
-    /// Sends what the workers still lack, and has them keep the file as its write type requires.
-    async fn deliver(&mut self, content: Option<&[u8]>, attributes: Attributes) -> Result<Published, Error> {
-        if self.block_filled > 0 && content.is_none() {
-            self.end_block().await?;
-        }
-        let is_stored = self.created.write_type.is_persisted_at_close();
-        let closing = Closing { attributes, metadata: self.created.metadata.take().filter(|_| is_stored) };
-        let target = Target { client: &self.client, routes: &self.routes, created: &self.created };
-        let published = Published::of(self.created.file);
-        match (content, self.created.write_type) {
-            (Some(content), _) => put(target, content, closing).await.inspect(|_| {
-                if is_stored {
-                    note_store_wait(Server::Worker, u64::MAX);
-                }
-            }),
-            (None, WriteType::MustCache) => Ok(published),
-            (None, WriteType::AsyncThrough) => replication::commit(target, self.index).await.map(|()| published),
-            (None, _) => self.publisher.publish(target, self.length, closing).await,
-        }
     }
 
     /// The error that ended this writer, if any.

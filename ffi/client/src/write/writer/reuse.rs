@@ -11,6 +11,7 @@
 use super::AsyncWriter;
 use crate::error::Error;
 use crate::read::file::AsyncFile;
+use crate::read::version::Version;
 use crate::write::block_writer::Target;
 use crate::write::replication::{self, BlockPatch};
 use citius_rpc::boxed;
@@ -27,34 +28,6 @@ const COPIED_BYTES_MIN: u64 = 1 << 20;
 const COPIED_BYTES_MAX: u64 = 1 << 30;
 const READ_BYTES_MAX: u64 = 4 << 20;
 const PATCHES_IN_FLIGHT_MAX: usize = 16;
-
-#[derive(Default)]
-pub(super) struct Reused {
-    /// The copied ranges that begin in the current block.
-    ranges: Vec<CopiedRange>,
-    /// The source ranges that make up the current block, as long as it consists only of server-side copies. The client
-    /// neither reads such a block nor sends it to a worker.
-    unread: Vec<(AsyncFile, Range<u64>)>,
-    /// The changes to blocks that `append_patched` has queued, and that have not been sent to their workers yet.
-    patches: Vec<BlockPatch>,
-    /// Also set by `rewrite`, which reuses the parts that it does not send again.
-    pub(super) has_any: bool,
-}
-
-impl Reused {
-    pub(super) fn has_unread(&self) -> bool {
-        !self.unread.is_empty()
-    }
-
-    /// Clears `unread` at the end of a block. Returns true if the block consisted only of server-side copies.
-    pub(super) fn forget_unread(&mut self) -> bool {
-        !core::mem::take(&mut self.unread).is_empty()
-    }
-
-    pub(super) fn take_ranges(&mut self) -> Vec<CopiedRange> {
-        core::mem::take(&mut self.ranges)
-    }
-}
 
 impl AsyncWriter {
     /// Whether this writer has reused bytes through [`AsyncWriter::append_copy`] or [`AsyncWriter::append_patched`]. If
@@ -83,6 +56,26 @@ impl AsyncWriter {
         self.is_interrupted = true;
         let result = self.copy_range(source, range).await;
         self.record_failure(result).await
+    }
+
+    /// Has the under-store copy `source` as the whole content of the file. If the copy fails, `close` reports the
+    /// error.
+    pub(crate) async fn copy(&mut self, source: &Version, should_continue: &impl Fn() -> bool) {
+        debug_assert_eq!(self.length, 0);
+        let Self { client, routes, created, lease, publisher, .. } = self;
+        let target = Target { client, routes, created };
+        let access = source.access();
+        let should_continue = || should_continue() && lease.lost().is_none();
+        let mut copied = publisher.copy(target, &access.capability, &should_continue).await;
+        if copied.as_ref().is_err_and(|error| error.status() == Status::CapabilityExpired) {
+            copied = match source.renew(client, &access, client.deadline()).await {
+                Ok(()) => publisher.copy(target, &source.access().capability, &should_continue).await,
+                failed => failed,
+            };
+        }
+        let copied = copied.map_err(|error| lease.lost().unwrap_or(error));
+        drop(self.record_failure(copied).await);
+        self.length = source.info.length;
     }
 
     /// Returns the byte range of the next block, if [`AsyncWriter::append_patched`] can build it from `source`. This
