@@ -444,6 +444,18 @@ fn a_cold_walk_lists_many_directories_with_each_request() {
 }
 
 #[test]
+fn a_load_lists_many_directories_with_each_request_and_misses_no_new_file() {
+    let bucket = Distant::new("far-load-tree", (0, 0), &[HOUR]);
+    bucket.prefix.put_all((0..100).map(|number| (format!("d/{number:03}/f"), vec![1])));
+    bucket.local.run(&["ls", "-R", "/data/d"]);
+    bucket.prefix.put("d/099/late", vec![1]);
+    bucket.requests();
+    bucket.local.run(&["load", "/data/d"]);
+    let Requests { lists, gets, .. } = bucket.requests();
+    assert!(lists <= 12 && gets == 101, "{lists} listings and {gets} reads");
+}
+
+#[test]
 fn renames_and_deletes_keep_their_budgets_and_the_cache() {
     const FILES: usize = 60;
     let bucket = Distant::on(Prefix::alone("far-rename"), (FILES, 5000), &[HOUR, "--option=prefetch=false"]);

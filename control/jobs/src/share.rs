@@ -31,8 +31,9 @@ impl AsRef<str> for Entry {
 /// Returns the files of the task. `enter` is called for each directory before any task gets to its contents; these are
 /// left out if it fails.
 pub(crate) fn list(attempt: &Attempt, enter: &dyn Fn(&Entry) -> Result<(), Error>) -> Result<Vec<Entry>, Error> {
+    let began = attempt.client.config().runtime.lease_time();
     let mut lister =
-        Lister { attempt, enter, files: Vec::new(), share: Share::default(), entries: 0, is_complete: false };
+        Lister { attempt, began, enter, files: Vec::new(), share: Share::default(), entries: 0, is_complete: false };
     let first = attempt.task.after.as_ref().map_or(0, |after| after.root);
     for (root, (path, found)) in (first..).zip(attempt.client.stat_all(attempt.job.paths.iter().skip(first as usize))) {
         let mut at = Cursor { root, names: Vec::new() };
@@ -52,6 +53,7 @@ pub(crate) fn list(attempt: &Attempt, enter: &dyn Fn(&Entry) -> Result<(), Error
 
 struct Lister<'a> {
     attempt: &'a Attempt,
+    began: std::time::Instant,
     enter: &'a dyn Fn(&Entry) -> Result<(), Error>,
     files: Vec<Entry>,
     share: Share,
@@ -114,7 +116,8 @@ impl Lister<'_> {
         if self.is_complete {
             return Ok(());
         }
-        let mut listing = self.attempt.client.list_from(dir, resumed.as_deref().unwrap_or(""), None)?;
+        let listing = self.attempt.client.list_from(dir, resumed.as_deref().unwrap_or(""), None)?;
+        let mut listing = listing.in_walk(self.began, at.names.is_empty());
         while !self.is_complete
             && let Some(info) = listing.next()
         {

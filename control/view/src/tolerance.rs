@@ -69,6 +69,14 @@ impl AgeLimit {
         Self::Named { freshness, is_binding: matches!(self, Self::Named { is_binding: true, .. }), start_ms }
     }
 
+    /// The same limit, if it also holds in a mount with a longer sync interval.
+    pub fn binding(mut self) -> Self {
+        if let Self::Named { is_binding, .. } = &mut self {
+            *is_binding = true;
+        }
+        self
+    }
+
     /// The limit for checking only that a directory exists, on which no file's content depends.
     pub fn for_directory(self) -> Self {
         if self == Self::Zero { self } else { Self::OfMount }
@@ -173,11 +181,6 @@ impl Tolerance {
             has_own_limit,
             is_binding,
         }
-    }
-
-    /// The same request, if it may get no cached answer.
-    pub fn without_cache(self) -> Self {
-        Self { since: Since::NEVER, has_own_limit: false, ..self }
     }
 
     /// Whether a cached answer that was requested at this time may be served.

@@ -16,8 +16,9 @@ pub struct List {
     /// The most entries to return; 0 for all.
     pub limit: u64,
     /// Whether the master may answer from its cached listing of the under-store, if that listing is fresh enough.
+    /// Otherwise it takes only one that meets `freshness`, whatever the sync interval, and none without that field.
     pub may_be_cached: bool,
-    /// Whether the client will also list all directories below this one. With `may_be_cached`, the master then fetches
+    /// Whether the client will also list all directories below this one. The master then fetches
     /// them with one recursive listing.
     pub begins_walk: bool,
     /// Whether the client lists ahead, so that no program sees the entries.

@@ -98,7 +98,8 @@ pub struct Config {
     /// Number of names whose metadata is cached under leases; each takes about 500 bytes. Default: 131,072. With 0,
     /// every stat, open and listing asks the master. Changes through Citius are seen at once in both cases.
     pub cached_names_max: usize,
-    /// Whether the master may answer listings from its cache, if that is fresh enough. Default: true.
+    /// Whether the master may answer listings from its cache, if that is fresh enough. Default: true. Otherwise only
+    /// a [`Walk`](crate::Walk) gets cached listings, and none from before its beginning.
     pub cached_listings: bool,
     /// Whether to be as consistent as the under-store, and which files never change. Default: as each mount is set. A
     /// client that asks the store caches no metadata itself, whatever [`Config::cached_names_max`] says.

@@ -199,14 +199,15 @@ impl Reader {
         if self.leader.state(|state| state.pending().is_deferred_directory(path)) {
             return Ok(StoreCursor::default());
         }
+        let age_limit = match list.freshness {
+            // Another reader may already have seen the result of a running change in the under-store.
+            _ if self.leader.state(|state| is_unsettled(state, path)) => AgeLimit::Zero,
+            _ if list.may_be_cached => age_limit,
+            Some(_) => age_limit.binding(),
+            None => AgeLimit::Zero,
+        };
         let tolerance = Tolerance::new(mounted.interval, age_limit, began_ms);
-        // Bypass the cache while a change is in progress, because another reader may already have seen its result in
-        // the under-store.
-        let may_be_cached = list.may_be_cached
-            && tolerance.since != Since::NEVER
-            && !self.leader.state(|state| is_unsettled(state, path));
-        let tolerance = if may_be_cached { tolerance } else { tolerance.without_cache() };
-        if may_be_cached && list.begins_walk {
+        if list.begins_walk && tolerance.since != Since::NEVER {
             self.resolver.view.expect_walk(&mounted.source, path, &list.after, tolerance);
         }
         match self.resolver.view.list(&mounted.source, path, &list.after, tolerance).await {

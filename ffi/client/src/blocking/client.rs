@@ -299,6 +299,14 @@ pub struct Listing {
 }
 
 impl Listing {
+    /// Makes this a part of a walk of a whole tree, which sees the store as it was at `began` or later. The master then lists
+    /// many directories with each request. The time is that of [`Runtime::lease_time`](citius_rpc::Runtime::lease_time).
+    #[must_use]
+    pub fn in_walk(mut self, began: std::time::Instant, is_top: bool) -> Self {
+        (self.listing.walk_began, self.listing.begins_walk) = (Some(began), is_top);
+        self
+    }
+
     /// As [`AsyncListing::unnameable`].
     pub fn unnameable(&self) -> u64 {
         self.listing.unnameable()

@@ -59,6 +59,7 @@ impl From<WalkError> for Error {
 /// Lists a path and everything below it, each directory before its entries.
 pub struct Walk<'a> {
     client: &'a Client,
+    began: std::time::Instant,
     first: Option<Result<FileInfo, Error>>,
     /// Whether it lists the mounts below the first path too.
     can_enter_mounts: bool,
@@ -78,7 +79,13 @@ impl<'a> Walk<'a> {
     }
 
     fn starting_at(client: &'a Client, first: Result<FileInfo, Error>, can_enter_mounts: bool) -> Self {
-        Self { client, first: Some(first), can_enter_mounts, open: Vec::new() }
+        Self {
+            client,
+            began: client.config().runtime.lease_time(),
+            first: Some(first),
+            can_enter_mounts,
+            open: Vec::new(),
+        }
     }
 
     /// Lists all files at and below several paths, without the directories.
@@ -96,8 +103,7 @@ impl<'a> Walk<'a> {
 
     fn enter(&mut self, entry: WalkEntry) -> Result<WalkEntry, WalkError> {
         if entry.info.kind == EntryKind::Directory {
-            let mut entries = self.client.list(&entry.path)?;
-            entries.listing.begins_walk = self.open.is_empty();
+            let entries = self.client.list(&entry.path)?.in_walk(self.began, self.open.is_empty());
             self.open.push((entry.path.clone(), entries));
         }
         Ok(entry)

@@ -81,6 +81,11 @@ impl Need {
         Self::of_work(before(now, Freshness::AGE_MS_MAX), Freshness::AGE_MS_MAX, now)
     }
 
+    /// The need of a client that takes no cached listing, but for those that were fetched since its walk began.
+    pub(crate) fn of_uncached_listing(walk_began: Option<Instant>, now: Instant) -> Self {
+        Self::of_work(walk_began.unwrap_or(now), walk_began.map_or(0, |_| Freshness::AGE_MS_MAX), now)
+    }
+
     fn of_work(since: Instant, scan_ms: u32, now: Instant) -> Self {
         Self { now, since: since.max(before(now, Freshness::AGE_MS_MAX)), trusts_missing: true, scan_ms }
     }

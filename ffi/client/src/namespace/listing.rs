@@ -38,6 +38,8 @@ pub struct AsyncListing {
     unnameable: u64,
     /// See [`List::begins_walk`].
     pub(crate) begins_walk: bool,
+    /// When the walk began that this listing is a part of.
+    pub(crate) walk_began: Option<std::time::Instant>,
     /// The directory's lease and the entries received so far, collected for the metadata cache. `None` if the listing
     /// will not be cached.
     leased: Option<(Ticket, LeaseGrant, Vec<FileInfo>)>,
@@ -72,6 +74,7 @@ impl AsyncListing {
             stream,
             unnameable: 0,
             begins_walk: false,
+            walk_began: None,
             leased: None,
         }
     }
@@ -178,6 +181,9 @@ impl AsyncListing {
     }
 
     fn need(&mut self) -> Need {
+        if !self.client.config.cached_listings {
+            return Need::of_uncached_listing(self.walk_began, self.client.config.runtime.lease_time());
+        }
         let path = self.path.as_str();
         let need = *self.need.get_or_insert_with(|| {
             if self.begins_walk {
