@@ -107,6 +107,13 @@ impl Prefix {
         assert!(answer.status().is_success(), "{answer:?}");
     }
 
+    /// Deletes the index of a directory, as `aws s3 sync --delete` would.
+    pub(crate) fn delete_index(&self, directory: &str) {
+        let (bucket, directory) = (self.store.bucket().unwrap(), StorePath::parse(directory).unwrap());
+        let token = self.server.runtime.block_on(bucket.find_attributes(&directory)).unwrap().unwrap();
+        self.server.runtime.block_on(bucket.delete_attributes(&directory, &token)).unwrap();
+    }
+
     /// Creates (`PUT`) or deletes (`DELETE`) another bucket of the server, and returns its URI. Its name is that of the
     /// shared bucket followed by `suffix`.
     pub(crate) fn send_to_other_bucket(&self, method: &str, suffix: &str) -> String {

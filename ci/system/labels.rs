@@ -76,21 +76,25 @@ fn reads_of_objects_with_labels_add_no_log_entry() {
 }
 
 #[test]
-fn reads_of_directories_with_indexes_add_no_log_entry() {
+fn reads_of_indexes_log_only_a_private_directory_which_then_outlasts_its_index() {
     let prefix = Prefix::new("labels-indexed");
     let mut cluster = cluster_on_written(&prefix, &[]);
+    cluster.run(&["stat", "/data/a/deep"]);
     assert!(read_all_without_logging(&cluster).contains("drwx------"));
     cluster.kill();
     cluster.restart();
     assert!(read_all_without_logging(&cluster).contains("drwx------"));
+    cluster.kill();
+    prefix.delete_index("a");
+    cluster.restart();
+    assert_eq!(read(&client_of_eve(&cluster), "/data/a/deep/plain"), Err(Status::PermissionDenied));
 }
 
-/// Only an index says that `deep` is private, and only the leader's memory has that index when the changes come.
 #[test]
 fn changes_keep_the_rights_that_reads_have_learned() {
     let prefix = Prefix::new("labels-changed");
     let mut cluster = cluster_on_written(&prefix, &[]);
-    read_all_without_logging(&cluster);
+    cluster.run(&["ls", "-lR", "/data"]);
     cluster.run(&["mv", "/data/a", "/data/moved"]);
     cluster.run(&["chown", "admin", "/data/b/closed"]);
     let assert_closed = |cluster: &Process| {

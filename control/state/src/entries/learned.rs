@@ -13,6 +13,8 @@
 //!   the label or the index had been logged after that command.
 //! - The log keeps no rights that an index is known to have changed, and has the rights above all of its names. A new
 //!   leader may have to use both while the bucket is away.
+//! - The log has the rights of each private path that no label protects. Otherwise a new leader would open that path if
+//!   another program had deleted its index.
 
 use super::table::MountPath;
 use super::{BucketChange, Entry, LabelledObject, StoredEntry, split};
@@ -275,7 +277,11 @@ impl Metadata<'_> {
         let learned = self.entries.get(mount, path).and_then(Entry::indexed);
         match (logged, learned) {
             (Some(logged), Some(learned)) => logged.clone().with_rights_of(&learned) != logged,
-            (None, Some(learned)) => learned.attributes.has_rights() && self.is_needed_by_log(mount, path),
+            (None, Some(learned)) => {
+                let is_guarded = learned.stamp.as_ref().is_some_and(|stamp| stamp.is_guarded);
+                learned.is_private() && !is_guarded
+                    || learned.attributes.has_rights() && self.is_needed_by_log(mount, path)
+            }
             (logged, None) => logged.is_some(),
         }
     }

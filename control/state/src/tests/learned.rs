@@ -59,13 +59,13 @@ impl Pair {
 #[test]
 fn a_change_logs_the_entries_at_and_above_its_path_and_no_others() {
     let mut pair = Pair::new();
-    assert!(pair.load("d", Some(0o700)).unwrap().is_empty());
+    assert!(pair.load("d", Some(0o775)).unwrap().is_empty());
     pair.label("d/f", 1, 0o600);
     pair.label("d/g", 1, 0o640);
-    assert_eq!(pair.modes("d"), [Some(0o700), None]);
+    assert_eq!(pair.modes("d"), [Some(0o775), None]);
     pair.propose(pin("/data/d/f", true)).unwrap();
     let modes = ["d", "d/f", "d/g"].map(|at| pair.modes(at));
-    assert_eq!(modes, [[Some(0o700); 2], [Some(0o600); 2], [Some(0o640), None]]);
+    assert_eq!(modes, [[Some(0o775); 2], [Some(0o600); 2], [Some(0o640), None]]);
     assert_eq!(pair.leader.state.entries.learned_paths(DATA), 1);
 }
 
@@ -101,12 +101,12 @@ fn rights_that_a_new_leader_would_use_without_the_bucket_are_logged_at_once() {
     }
     pair.propose(chmod("/data/logged", 0o755)).unwrap();
     pair.propose(Change::Bucket(DATA, Box::new(BucketChange::Stored(String::new(), u64::MAX)))).unwrap();
-    for name in ["above", "logged"] {
-        let urgent = pair.load(name, Some(0o700)).unwrap();
+    for (name, mode) in [("above", 0o775), ("logged", 0o775), ("private", 0o700)] {
+        let urgent = pair.load(name, Some(mode)).unwrap();
         for change in pair.leader.state.entries.learned_above(DATA, &urgent) {
             pair.apply(change).unwrap();
         }
-        assert_eq!(pair.modes(name), [Some(0o700); 2]);
+        assert_eq!(pair.modes(name), [Some(mode); 2]);
     }
 }
 
