@@ -478,7 +478,8 @@ fn renames_and_deletes_keep_their_budgets_and_the_cache() {
     // metadata only for a few seconds.
     assert_eq!(client.list("/data/e").unwrap().count(), FILES);
     let delete = |number| bucket.count(|| client.delete(&format!("/data/e/{number:03}"), false).unwrap());
-    assert_eq!((0..4).map(delete).min(), Some(1));
+    // These files were not read here, so no earlier read has to be checked.
+    assert_eq!((10..14).map(delete).min(), Some(1));
 }
 
 #[test]
