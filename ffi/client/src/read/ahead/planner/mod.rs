@@ -28,6 +28,7 @@ const STREAM_WINDOW_BYTES: u64 = 32 << 20;
 /// largest request that a worker sends.
 pub(super) const STEP_BYTES_MIN: u64 = 256 << 10;
 const STEP_BYTES_MAX: u64 = 16 << 20;
+const REQUESTS_PER_WINDOW: u64 = 32;
 /// A wait for a store takes about as long as receiving this many bytes, so it is not worth splitting twice as many.
 const WAIT_BYTES: u64 = 1 << 20;
 /// The longest gap that a cursor skips.
@@ -400,9 +401,10 @@ fn step_of(window_bytes: u64) -> u64 {
     step.max((window_bytes / 16).next_power_of_two())
 }
 
-/// Splits a part of a window into the ranges that are fetched in parallel.
+/// Splits a part of a window into the ranges that are fetched in parallel. The credit keeps a young window short, and it
+/// grows only as its bytes arrive. Many small requests bring them sooner than a few large ones.
 fn split(range: Range<u64>, window_bytes: u64) -> impl DoubleEndedIterator<Item = Range<u64>> {
-    let step = step_of(window_bytes).max(2 * WAIT_BYTES);
+    let step = (window_bytes / REQUESTS_PER_WINDOW).next_power_of_two().clamp(2 * WAIT_BYTES, STEP_BYTES_MAX);
     let pieces = range.start / step..range.end.div_ceil(step);
     let piece = move |index: u64| (index * step).max(range.start)..((index + 1) * step).min(range.end);
     pieces.map(piece).filter(|piece| !piece.is_empty())
