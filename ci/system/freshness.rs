@@ -78,6 +78,23 @@ fn a_scan_of_a_cached_table_costs_a_few_requests_a_second_and_an_idle_cluster_no
     }
 }
 
+/// A data loader has its own list of files. The master did not know the size of their tree, and asked for each file.
+#[test]
+fn a_shuffled_scan_of_a_tree_that_nobody_has_listed_lists_that_tree() {
+    const DIRECTORIES: usize = 300;
+    let bucket = Distant::new("fresh-unlisted", (0, 0), &[]);
+    bucket.prefix.put_all((0..DIRECTORIES).map(|number| (format!("d/{number:03}/f"), vec![1])));
+    sleep(2 * SECOND);
+    let client = bucket.local.client();
+    bucket.requests();
+    // No directory follows an earlier one, so the master cannot take this for a walk in order.
+    for number in (0..DIRECTORIES).rev() {
+        client.stat(&format!("/data/d/{number:03}/f")).unwrap();
+    }
+    let Requests { lists, heads, .. } = bucket.requests();
+    assert!(lists + heads <= DIRECTORIES / 3, "{lists} listings and {heads} stats");
+}
+
 #[test]
 fn a_program_that_polls_during_a_scan_sees_a_commit_and_then_the_files_of_that_commit() {
     let (bucket, paths) = table("fresh-poll");

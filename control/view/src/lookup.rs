@@ -92,7 +92,8 @@ impl View {
         let found = self.cache.fetch(source.id, source.relative(path), tolerance, stat).await?;
         source.outage.note_answer();
         if reader.is_some() && tolerance.since != Since::NEVER && tolerance.trusts(&found) {
-            if !matches!(found, Found::Directory { .. }) {
+            // Outside a scan, a POSIX mount looks up the same few directories each second.
+            if tolerance.is_scan || !matches!(found, Found::Directory { .. }) {
                 self.note_wait_for_name(source, path, tolerance);
             }
             // A missing name does not count for the trees around it, because it may be about to be created.

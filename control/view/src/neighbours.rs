@@ -155,8 +155,19 @@ impl View {
     ) -> Result<(), Failure> {
         let Some(directory) = path.parent() else { return Ok(()) };
         let after = self.cache.name_before(source.id, source.relative(path));
+        self.list_page(source, &directory, &after, purpose).await
+    }
+
+    /// Lists and caches the page of a directory that follows the name `after`.
+    pub(crate) async fn list_page(
+        &self,
+        source: &Arc<Source>,
+        directory: &NamespacePath,
+        after: &str,
+        purpose: ListedFor,
+    ) -> Result<(), Failure> {
         let uncached = self.tolerance(source, AgeLimit::Zero);
-        let mut listing = StoreListing::new(source, &directory, &after, uncached, purpose);
+        let mut listing = StoreListing::new(source, directory, after, uncached, purpose);
         // A page that is not full is normally the last one. Read once more, which then costs no request, so that the cache
         // learns where the directory ends.
         if (1..LIST_PAGE_ENTRIES_MAX).contains(&listing.next(self).await?.entries.len()) {

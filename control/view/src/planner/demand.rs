@@ -47,7 +47,8 @@ const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero")
 /// counts for all trees around it. The smallest tree is the directory alone, for which each wait for a name counts. `T`
 /// is the recursive listing of a tree.
 ///
-/// The waste is bounded: in one period a tree gets `TRIAL_PAGES` twice, at most `PAGES_PER_BRANCH` for each wait, and pages
+/// The waste is bounded: in one period a tree gets `TRIAL_PAGES` twice, at most `PAGES_PER_BRANCH` for each wait,
+/// pages of its top directory for twice the price of the waits, and pages
 /// for half the price of the requests that it has saved. A period also ends at a request for which its listing is too old.
 pub(super) struct Walks<T>(LruCache<String, Walk<T>>);
 
@@ -251,13 +252,15 @@ impl<T: Clone + Default> Walks<T> {
     }
 
     /// Counts a wait for a directory in the mount at `root`. The largest tree that has earned it gets pages. `pages_of`
-    /// estimates the size of a tree.
-    pub(super) fn on_wait(
+    /// estimates the size of a tree. For a tree without an estimate, returns its top and the pages of that one directory
+    /// for which the waits have paid.
+    pub(super) fn on_wait<'a>(
         &mut self,
-        (root, directory): (&str, &str),
+        (root, directory): (&str, &'a str),
         asker: &Tolerance,
         pages_of: impl Fn(&str) -> Option<usize>,
-    ) {
+    ) -> Option<(&'a str, u32)> {
+        let mut unsized_tree = None;
         for top in ancestors(directory).filter(|top| top.len() >= root.trim_end_matches('/').len()) {
             let walk = self.0.get_or_insert_mut_ref(top, Walk::default);
             if !walk.renew(asker) {
@@ -270,17 +273,21 @@ impl<T: Clone + Default> Walks<T> {
             let is_known = core::mem::take(&mut walk.has_paid) && walk.extent == Extent::Nothing;
             let pages_max = pages_max(asker).min(branches * PAGES_PER_BRANCH);
             let is_scattered = waits >= WAITS_MIN && (2..waits).contains(&branches);
+            let size = if has_doubled || is_known { pages_of(top) } else { None };
+            if has_doubled && size.is_none() && branches >= LISTING_PRICE {
+                unsized_tree = Some((top, branches / LISTING_PRICE));
+            }
             let (extent, pages) = match &walk.extent {
-                _ if (has_doubled || is_known) && pages_of(top).is_some_and(|pages| pages <= pages_max as usize) => {
-                    (Extent::Whole, pages_max)
-                }
+                _ if size.is_some_and(|pages| pages <= pages_max as usize) => (Extent::Whole, pages_max),
                 Extent::Nothing if ascending >= ASCENDING_MIN => (Extent::From(directory.to_owned()), TRIAL_PAGES),
                 Extent::Nothing if is_scattered => (Extent::Whole, TRIAL_PAGES),
                 Extent::From(first) if is_scattered && *directory < **first => (Extent::Whole, TRIAL_PAGES),
                 _ => continue,
             };
-            return walk.begin(extent, pages, asker);
+            walk.begin(extent, pages, asker);
+            break;
         }
+        unsized_tree
     }
 
     /// Counts a wait for a name in `directory`. Returns whether the caller must start a task that lists the directory in
@@ -426,7 +433,9 @@ mod tests {
     /// Lists a tree of 100 pages for a scan in any order, which then uses it.
     fn after_an_epoch() -> Walks<()> {
         let (mut walks, scan) = (Walks::default(), since(0, 10, 30_000));
-        (0..48).for_each(|miss| walks.on_wait(("/top", &format!("/top/{}", 999 - miss)), &scan, |_| Some(100)));
+        for miss in 0..48 {
+            walks.on_wait(("/top", &format!("/top/{}", 999 - miss)), &scan, |_| Some(100));
+        }
         for _ in 0..100 {
             assert!(walks.take_page("/top", 10));
             walks.on_page("/top");

@@ -57,13 +57,19 @@ impl View {
     }
 
     /// Counts a request to the store that a listing of `directory` would have saved.
-    pub(crate) fn note_wait(&self, source: &Source, directory: &NamespacePath, asker: &Tolerance) {
-        let size = |top: &str| {
-            let top = NamespacePath::parse(if top.is_empty() { "/" } else { top }).ok()?;
-            self.cache.tree_pages((source.id, top.relative_to(&source.path)?), asker.since)
-        };
-        if source.is_worth_listing() {
-            self.planner.walks.lock().on_wait((source.path.as_str(), directory.as_str()), asker, size);
+    pub(crate) fn note_wait(&self, source: &Arc<Source>, directory: &NamespacePath, asker: &Tolerance) {
+        let path_of = |top: &str| NamespacePath::parse(if top.is_empty() { "/" } else { top }).ok();
+        let size =
+            |top: &str| self.cache.tree_pages((source.id, path_of(top)?.relative_to(&source.path)?), asker.since);
+        if !source.is_worth_listing() {
+            return;
+        }
+        let unsized_tree = self.planner.walks.lock().on_wait((source.path.as_str(), directory.as_str()), asker, size);
+        if let Some((top, pages)) = unsized_tree
+            && let Some(top) = path_of(top)
+            && self.cache.listed_names((source.id, source.relative(&top)), Since::EVER).is_none()
+        {
+            self.list_top_in_background(source, top, pages);
         }
     }
 }

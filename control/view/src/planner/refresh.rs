@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::Planner;
 use crate::cache::ListedFor;
-use crate::{Source, StoreListing, SyncInterval, Tolerance, View};
+use crate::{AgeLimit, Source, StoreListing, SyncInterval, Tolerance, View};
 
 /// How often the background listing of a directory checks whether waits have earned it another page.
 const EARNING_INTERVAL_MS: u64 = 100;
@@ -50,6 +50,27 @@ impl View {
         self.runtime.spawn(async move {
             let Ok(_turn) = view.planner.pages.try_acquire() else { return };
             drop(view.list_around(&source, &path, ListedFor::Change).await);
+        });
+    }
+
+    /// Lists the top directory of a tree and one subdirectory, which tell the tree's size. A program that has its own list of
+    /// files lists neither.
+    pub(super) fn list_top_in_background(&self, source: &Arc<Source>, top: NamespacePath, pages: u32) {
+        let (view, source) = (self.shared(), Arc::clone(source));
+        self.runtime.spawn(async move {
+            let _turn = view.planner.pages.try_acquire().ok()?;
+            let uncached = view.tolerance(&source, AgeLimit::Zero);
+            let mut listing = StoreListing::new(&source, &top, "", uncached, ListedFor::Reader);
+            let mut sample: Option<String> = None;
+            // The empty page that ends a listing usually costs no request.
+            for _ in 0..=pages {
+                let entries = listing.next(&view).await.ok()?.entries;
+                if entries.is_empty() {
+                    return view.list_page(&source, &top.join(&sample?).ok()?, "", ListedFor::Reader).await.ok();
+                }
+                sample = sample.or_else(|| Some(entries.into_iter().find(|(_, found)| found.file().is_none())?.0));
+            }
+            None
         });
     }
 
