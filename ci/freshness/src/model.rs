@@ -48,7 +48,7 @@ pub(crate) struct Version {
     pub(crate) ended_us: Option<u64>,
 }
 
-/// What a call has shown of one object.
+/// A call's answer about one object.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Answer<'a> {
     pub(crate) key: &'a str,
@@ -58,7 +58,7 @@ pub(crate) struct Answer<'a> {
     pub(crate) called_us: u64,
 }
 
-/// What one program has seen.
+/// The answers that one program has got so far.
 pub(crate) struct Observer {
     role: Role,
     pub(crate) scan_began_us: Option<u64>,

@@ -102,8 +102,8 @@ const ARROWS: &[(&str, &[&str])] = &[
 /// Folders of crates that only measure and check. They may depend on every room, and no room may depend on them.
 const OBSERVERS: &[&str] = &["perf/", "benches/", "ci/"];
 
-/// Tests and measurements may depend on these crates, to start real under-stores and to share one build.
-const FOR_TESTS: &[&str] = &["citius-testbed", "citius-features"];
+/// Tests and measurements may depend on these crates, to start real under-stores, and to share one build and one model.
+const FOR_TESTS: &[&str] = &["citius-testbed", "citius-features", "citius-freshness"];
 
 /// The composition root. Its tests run the whole system, so they may depend on every room.
 const COMPOSITION_ROOT: &str = "citius";
