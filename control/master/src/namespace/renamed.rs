@@ -21,8 +21,7 @@ use super::resolve::not_found;
 use crate::callers::Links;
 use crate::state::{Intent, State, WriteOutcome, WrittenFile};
 use crate::stores::table::Mounted;
-use crate::view::BoundedLru;
-use crate::view::{Found, FoundFile};
+use crate::view::{BoundedLru, Found, FoundFile};
 
 /// The maximum number of renamed files that keep their cached blocks. The table takes about 25 MB at the limit.
 const BLOCKS_MAX: usize = 256 << 10;

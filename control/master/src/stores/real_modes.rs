@@ -14,8 +14,7 @@ use parking_lot::Mutex;
 use super::folder_permissions::FolderPermissions;
 use super::table::{MountTable, Mounted, folder_of};
 use crate::state::{RealMode, Stores};
-use crate::view::BoundedLru;
-use crate::view::Found;
+use crate::view::{BoundedLru, Found};
 
 /// Limit for the paths of one mount whose modes are kept. It is far more than the requests in progress need.
 const PATHS_MAX: usize = 1 << 16;

@@ -1,4 +1,4 @@
-//! What a writer has taken from other files instead of sending it; see `writer/reuse.rs`.
+//! The ranges that a writer has taken from other files instead of sending them; see `writer/reuse.rs`.
 
 use crate::read::file::AsyncFile;
 use crate::write::replication::BlockPatch;
