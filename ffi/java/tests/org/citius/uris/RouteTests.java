@@ -207,19 +207,15 @@ final class RouteTests {
     /** The second lookup of each kind first tries the route of the first. */
     @Test
     void lookupsNeverAnswerFromAStoreThatHasJustTakenThePath() throws Throwable {
-        try (Mount hiding = new Mount("/some/where/inner")) {
-            hiding.write("foreign");
-            try (OutputStream out = hiding.store().create(new Path(hiding.direct, "b"))) {
-                out.write('x');
-            }
-            List<Executable> lookups = List.of(() -> assertEquals("inner/b", read(fs, at("inner/b"))),
-                    () -> assertEquals("inner/b".length(), fs.getFileStatus(at("inner/b")).getLen()),
-                    () -> assertEquals(List.of(at("inner/b")), list(fs, at("inner"))));
-            for (Executable lookup : lookups) {
+        List<Executable> lookups = List.of(() -> assertEquals("inner/b", read(fs, at("inner/b"))),
+                () -> assertEquals("inner/b".length(), fs.getFileStatus(at("inner/b")).getLen()),
+                () -> assertEquals(List.of(at("inner/b")), list(fs, at("inner"))));
+        for (Executable lookup : lookups) {
+            try (Mount hiding = new Mount("/some/where/inner")) {
+                hiding.write("b", "foreign");
                 lookup.execute();
                 hiding.add();
                 lookup.execute();
-                hiding.close();
             }
         }
     }
