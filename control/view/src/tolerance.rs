@@ -10,7 +10,7 @@ use crate::{Found, Source, SyncInterval, View};
 
 /// The greatest age of the cached metadata against which a change is checked, if its caller waits for the store anyway.
 const RECENT_MS: u64 = 4_000;
-/// The most scans of one connection whose starts are remembered.
+/// The most scans in one table whose starts are remembered.
 const STARTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("it is not zero");
 
 /// The earliest time at which an answer may have been requested from the store. It does not move during a slow call.
@@ -63,7 +63,8 @@ impl AgeLimit {
         let Some(freshness @ Freshness { age_ms, start_id, .. }) = freshness else { return self };
         let start_ms = (start_id != 0).then(|| {
             let start_ms = starts.0.get_or_insert_mut(start_id, || u64::MAX);
-            *start_ms = now_ms.saturating_sub(age_ms.into()).min(*start_ms);
+            let known_ms = if let Self::Named { start_ms: Some(known_ms), .. } = self { known_ms } else { u64::MAX };
+            *start_ms = now_ms.saturating_sub(age_ms.into()).min(*start_ms).min(known_ms);
             *start_ms
         });
         Self::Named { freshness, is_binding: matches!(self, Self::Named { is_binding: true, .. }), start_ms }
@@ -89,7 +90,7 @@ impl AgeLimit {
     }
 }
 
-/// When the scans of one connection began, on the master's clock. A request names only an age, to which its way to the
+/// When some recent scans began, on the master's clock. A request names only an age, to which its way to the
 /// master adds. Without this, the listing that a scan has asked for would be too old for a slower request of that scan.
 pub struct ScanStarts(LruCache<u64, u64>);
 
@@ -252,5 +253,14 @@ mod tests {
         };
         assert_eq!([since(1, 0, 102), since(1, 50, 190), since(2, 50, 190), since(1, 99, 200)], [102, 102, 140, 101]);
         assert_eq!(since(1, 30_000, 60_000), 30_005, "no scan has answers that are older than that");
+    }
+
+    #[test]
+    fn a_connection_learns_the_start_of_a_scan_from_a_shared_table() {
+        let freshness = Some(Freshness { age_ms: 0, trusts_missing: true, scan_ms: 1_000, start_id: 1 });
+        let (mut shared, mut own) = (ScanStarts::default(), ScanStarts::default());
+        let first = AgeLimit::Zero.within(freshness, &mut shared, 100);
+        assert_eq!(AgeLimit::Zero.within(freshness, &mut shared, 105).within(freshness, &mut own, 105), first);
+        assert_eq!(AgeLimit::Zero.within(freshness, &mut own, 110), first);
     }
 }

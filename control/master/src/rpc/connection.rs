@@ -485,6 +485,8 @@ impl<'a> Dispatcher<'a> {
                 let gate = |gate: &Gate, leader: &Leader, user: &User| gate.admit_listing(leader, user, &list.path);
                 let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)), gate);
                 if let Some(principal) = admitted {
+                    // The listings of one walk arrive on many connections, each after another delay.
+                    let principal = principal.within(list.freshness, &mut self.serving.listing_starts.lock(), now_ms);
                     let principal = principal.within(list.freshness, &mut self.scan_starts, now_ms);
                     self.defer(head, DeferredRequest::List(principal, list));
                 }
