@@ -71,7 +71,9 @@ print(sum(pyarrow.parquet.read_table(url + "t")["n"].to_pylist()))
     ),
     "deltalake": (
         "import deltalake, pyarrow; deltalake.write_deltalake(url + 't', pyarrow.table({'n': range(50_000)}))",
-        "import deltalake; print(sum(deltalake.DeltaTable(url + 't').to_pyarrow_table()['n'].to_pylist()))",
+        # Python's exit stops a thread of Arrow that still wants the GIL, and Arrow's exit would wait for that thread.
+        "import deltalake; print(sum(deltalake.DeltaTable(url + 't').to_pyarrow_table()['n'].to_pylist()))\n"
+        "sys.stdout.flush(); os._exit(0)",
     ),
 }
 
