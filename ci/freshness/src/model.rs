@@ -131,7 +131,9 @@ impl Observer {
                 scan_us.saturating_sub(SECOND_US).max(called_us.saturating_sub(SCAN_AGE_US_MAX))
             }
         };
-        if is_listing { since_us.max(self.newest_us.min(called_us)) } else { since_us }
+        // An endpoint cannot tell programs apart.
+        let is_ordered = is_listing || self.scan_began_us.is_none() && self.role != Role::Endpoint;
+        if is_ordered { since_us.max(self.newest_us.min(called_us)) } else { since_us }
     }
 }
 
@@ -224,6 +226,15 @@ mod tests {
             assert!(!is_stale(&mut observer, Answer { key: "commit", ..stat(commit_ms + 100, Some(1)) }, &commit));
             assert!(is_stale(&mut observer, listing, &data));
         }
+    }
+
+    #[test]
+    fn a_program_that_has_seen_a_marker_gets_no_file_from_before_it() {
+        let (data, marker) = (versions(&[(100, Some(1)), (5000, Some(2))]), versions(&[(5100, Some(1))]));
+        let mut observer = observer(Role::Library, None);
+        assert!(!is_stale(&mut observer, stat(5200, Some(1)), &data));
+        assert!(!is_stale(&mut observer, Answer { key: "marker", ..stat(5200, Some(1)) }, &marker));
+        assert!(is_stale(&mut observer, stat(5200, Some(1)), &data));
     }
 
     #[test]

@@ -36,12 +36,13 @@ impl<'a, W: World> Reader<'a, W> {
     async fn poll(&mut self) -> Result<(), Error> {
         let world = &self.table.world;
         self.observer.scan_began_us = None;
-        let (name, by_listing) = (world.random(0..NAMES), world.chance(50));
+        // Two names are no scan.
+        let (names, by_listing) = ([(); 2].map(|()| world.random(0..NAMES)), world.chance(50));
         for _ in 0..world.random(5..30) {
             if by_listing {
                 self.list(0).await?;
             } else {
-                self.look_at(0, name).await?;
+                self.look_at(0, world.choose(&names)).await?;
             }
             world.sleep_ms(0..400).await;
         }

@@ -8,6 +8,7 @@ import errno
 import multiprocessing
 import os
 import signal
+import time
 from dataclasses import replace
 
 import boto3
@@ -149,6 +150,12 @@ def assert_reads(readers, directory):
             assert reader.read(name) == name.encode(), reader
 
 
+def has_stood_still(counter):
+    before = counter.value
+    time.sleep(1)
+    return counter.value == before
+
+
 @contextlib.contextmanager
 def killed(pid):
     os.kill(pid, signal.SIGKILL)
@@ -187,11 +194,18 @@ def test_without_masters_all_files_are_read_and_writes_fail(lake, readers, fuse,
 def test_without_masters_a_mount_that_never_changes_is_not_asked_about_each_file(lake, readers):
     lake.cluster.run("mount", "set", "/lake", "--sync-interval=never")
     lake.cluster.run("pin", "/lake/samples")
-    with killed(lake.cluster.pid):
+
+    def requests_of(names):
         before = lake.requests.value
-        for name in SAMPLES:
+        for name in names:
             assert readers[0].read(name) == name.encode()
-        assert lake.requests.value - before < len(SAMPLES) / 3
+        return lake.requests.value - before
+
+    with killed(lake.cluster.pid):
+        # The first reads earn listings. Those run in the background, and each file is asked about until they arrive.
+        requests_of(SAMPLES[:60])
+        wait_until(lambda: has_stood_still(lake.requests))
+        assert requests_of(SAMPLES[60:]) < len(SAMPLES) / 3
 
 
 def test_without_masters_a_queue_in_the_spool_does_not_keep_a_new_mount_from_reading(lake, objects, fuse, tmp_path):

@@ -38,13 +38,22 @@ pub(crate) struct Sight {
     pub(crate) age_min: Option<Duration>,
 }
 
+impl Sight {
+    /// The latest time at which its newest file may have been written.
+    fn written(self, now: Instant) -> Option<Instant> {
+        now.checked_sub(self.age_min?)
+    }
+}
+
 /// The recent calls of one process.
 pub(super) struct Scan {
     /// Answers that were fetched from this time on may be used.
     since: Instant,
     last_call: Instant,
-    /// When an answer last differed from an earlier one, and the latest time at which a file in any answer was written.
-    difference: Option<Instant>,
+    /// The time of the latest change that the process has seen, and the hash of the subject whose answer has shown it. A
+    /// change is an answer that differs from an earlier one, or a file outside the tree.
+    change: Option<(Instant, u64)>,
+    /// The latest time at which a file in any answer was written.
     newest_write: Option<Instant>,
     /// Whether the last name was that of a file that had just been written, and whether the process has made a change.
     is_last_file_new: bool,
@@ -77,11 +86,11 @@ impl Subject<'_> {
 
 impl Scan {
     pub(super) fn new(now: Instant) -> Self {
-        let (difference, newest_write, top, strays, used, repeats) = Default::default();
+        let (change, newest_write, top, strays, used, repeats) = Default::default();
         Self {
             since: now,
             last_call: now,
-            difference,
+            change,
             newest_write,
             is_last_file_new: false,
             has_changed: false,
@@ -116,13 +125,19 @@ impl Scan {
         self.is_last_file_new && !self.has_changed
     }
 
-    /// The time of the latest change by another program that the answer must not precede. A file that is merely new
-    /// counts only for listings, because a program that reads what another has just written would wait for each file.
+    /// The time of the latest change by another program that the answer must not precede. A new file in the tree counts
+    /// only for listings, because a program that scans what another has just written would wait for each file.
     pub(super) fn seen_change(&self, subject: Subject<'_>) -> Option<Instant> {
         if self.has_changed {
             return None;
         }
-        if subject.is_listing { self.difference.max(self.newest_write) } else { self.difference }
+        let (at, shown_by) = self.change.unzip();
+        if subject.is_listing {
+            return at.max(self.newest_write);
+        }
+        // No later answer about a file is older than the one that has shown it.
+        let showing = || [subject, Subject { path: subject.directory(), is_listing: true }].map(hash_of);
+        at.filter(|_| shown_by.is_some_and(|hash| !showing().contains(&hash)))
     }
 
     /// Records that the process is about to list every directory below `top`.
@@ -142,10 +157,16 @@ impl Scan {
                 *self = Self::new(now);
             }
             self.used.insert(hash, this);
-            return self.note_new(subject.directory());
+            if !self.top.as_deref().is_some_and(|top| is_at_or_below(subject.directory(), top)) {
+                // Older answers are not given anyway, and the scan's beginning has followed the file.
+                let written = sight.written(now).filter(|written| now < *written + PAUSE);
+                self.change = self.change.max(written.map(|written| (written, hash)));
+                self.note_stray(subject.directory());
+            }
+            return;
         };
         if earlier.digest != this.digest {
-            (self.since, self.difference) = (now, Some(now));
+            (self.since, self.change) = (now, Some((now, hash)));
             self.used.insert(hash, Use { at: earlier.at, ..this });
         }
         if subject.is_repeat(&earlier, now) {
@@ -156,7 +177,7 @@ impl Scan {
     /// Records any other answer.
     pub(super) fn note_more(&mut self, sight: Sight, now: Instant) {
         self.last_call = now;
-        if let Some(written) = sight.age_min.and_then(|age_min| now.checked_sub(age_min)) {
+        if let Some(written) = sight.written(now) {
             self.since = self.since.max(written);
             self.newest_write = self.newest_write.max(Some(written));
         }
@@ -167,10 +188,7 @@ impl Scan {
         (self.since, self.has_changed) = (now, true);
     }
 
-    fn note_new(&mut self, directory: &str) {
-        if self.top.as_deref().is_some_and(|top| is_at_or_below(directory, top)) {
-            return;
-        }
+    fn note_stray(&mut self, directory: &str) {
         let (count, common) = &mut self.strays;
         if *count == 0 {
             self.top.as_deref().unwrap_or(directory).clone_into(common);
@@ -266,6 +284,23 @@ mod tests {
         assert_eq!(rig.read(9_003, "/t/y"), Some(9_002), "a file that it had read is gone");
         rig.scan.note_change(rig.start + Duration::from_millis(9_004));
         assert_eq!(rig.read(9_005, "/t/z"), Some(9_004));
+    }
+
+    #[test]
+    fn a_new_marker_outside_the_tree_limits_the_answers_about_other_files() {
+        let mut rig = Rig::new();
+        let (file, new) =
+            (|path| Subject { path, is_listing: false }, Sight { digest: 1, age_min: Some(Duration::ZERO) });
+        let limits = |rig: &Rig| {
+            let limit = |path| rig.scan.seen_change(file(path)).map(|at| (at - rig.start).as_millis());
+            ["/t/a/0", "/log/done", "/log/other"].map(limit)
+        };
+        rig.call(10, file("/t/new"), new);
+        assert_eq!(limits(&rig), [None; 3]);
+        rig.call(20, file("/log/done"), new);
+        assert_eq!(limits(&rig), [Some(20), None, Some(20)]);
+        rig.call(30, Subject { path: "/log", is_listing: true }, new);
+        assert_eq!(limits(&rig), [Some(30), None, None]);
     }
 
     #[test]
