@@ -4,21 +4,18 @@ use crate::activity::counts::Counts;
 use crate::cluster::fallback::Fallback;
 use crate::cluster::routes::Rings;
 use crate::cluster::session::Session;
-use crate::cluster::sign_in::{Renewal, keep_signed_in};
-use crate::cluster::wait::Questions;
 use crate::config::Config;
 use crate::endpoint::Endpoint;
+use crate::endpoint::sign_in::{RENEWAL_CHECK_INTERVAL, Renewal};
 use crate::error::Error;
 use crate::freshness::{EarlierReads, Scans};
 use crate::mapped::blocks::BlockCache;
 use crate::mapped::file_map::FileMaps;
-use crate::mapped::recall::RecallListeners;
-use crate::namespace::cache::MetadataCache;
+use crate::mapped::queue::MapQueue;
+use crate::metadata::MetadataCache;
+use crate::metadata::stale_versions::StaleVersions;
 use crate::prefetch::Prefetcher;
-use crate::read::ahead::map_queue::MapQueue;
-use crate::read::ahead::shares::Shares;
-use crate::read::file::FileState;
-use crate::read::stale_versions::StaleVersions;
+use crate::prefetch::shares::Shares;
 use crate::stats::{ClientStats, Stats};
 use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage, boxed, race};
 use citius_wire::{ClientId, LEADER_PROBE_INTERVAL, MountId, Serial, Status};
@@ -26,8 +23,8 @@ use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::collections::{BTreeSet, HashSet};
+use std::sync::{Arc, OnceLock, Weak};
 
 const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -52,7 +49,8 @@ pub(crate) struct ClientInner {
     pub(crate) earlier_reads: Mutex<EarlierReads>,
     pub(crate) peers: Peers,
     pub(crate) rings: Rings,
-    pub(crate) questions: Questions,
+    /// Each query for the reason of a wait holds a clone, so that they can be counted.
+    pub(crate) questions: Arc<()>,
     pub(crate) stale_versions: StaleVersions,
     /// Mounts of a source and a target, between which no under-store copies files by itself.
     pub(crate) mounts_without_copy: Mutex<BTreeSet<[MountId; 2]>>,
@@ -65,8 +63,9 @@ pub(crate) struct ClientInner {
     pub(crate) session: Arc<Session>,
     pub(crate) map_queue: Arc<MapQueue>,
     pub(crate) prefetcher: Mutex<Prefetcher>,
-    pub(crate) read_ahead_shares: Mutex<Shares<FileState>>,
-    pub(crate) recall_listeners: RecallListeners,
+    pub(crate) read_ahead_shares: Mutex<Shares>,
+    /// The sockets of the workers whose recalls of mapped blocks a task waits for.
+    pub(crate) recall_listeners: Mutex<HashSet<String>>,
     pub(crate) host: String,
     serial_next: AtomicU64,
 }
@@ -113,7 +112,7 @@ impl AsyncClient {
             earlier_reads: Mutex::default(),
             peers: Peers::new(Arc::clone(&dialer)),
             rings: Rings::default(),
-            questions: Questions::default(),
+            questions: Arc::default(),
             stale_versions: StaleVersions::default(),
             mounts_without_copy: Mutex::default(),
             stats: Stats::default(),
@@ -121,10 +120,10 @@ impl AsyncClient {
             blocks: BlockCache::new(config.mapped_blocks_max.max(1)),
             unfinished_blocks: Arc::default(),
             file_maps: FileMaps::default(),
-            map_queue: Arc::default(),
+            map_queue: Arc::new(MapQueue::new(config.runtime)),
             prefetcher: Mutex::default(),
             read_ahead_shares: Mutex::default(),
-            recall_listeners: RecallListeners::default(),
+            recall_listeners: Mutex::default(),
             host: config
                 .host_name
                 .clone()
@@ -270,5 +269,20 @@ impl ClientInner {
     /// A deadline `allowed` from now.
     pub(crate) fn deadline_after(&self, allowed: Duration) -> Deadline {
         Deadline::on(self.config.runtime, allowed)
+    }
+}
+
+/// Renews a client's token in the background until the client is dropped.
+#[boxed]
+async fn keep_signed_in(client: Weak<ClientInner>, config: Config) {
+    loop {
+        config.runtime.sleep(RENEWAL_CHECK_INTERVAL).await;
+        let Some(mut endpoint) = client.upgrade().map(|inner| AsyncClient(inner).endpoint()) else { return };
+        endpoint.renew(&config).await;
+        let Some(client) = client.upgrade() else { return };
+        if !endpoint.token.matches(&client.dialer.token()) {
+            client.masters.replace_token(endpoint.token).await;
+        }
+        *client.renewal.lock() = endpoint.renewal;
     }
 }

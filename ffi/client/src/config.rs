@@ -1,6 +1,7 @@
 //! The configuration of a client, and internal limits that programs cannot change.
 
-use crate::cluster::wait::WaitObserver;
+use crate::error::Error;
+use crate::wait_observer::{WaitObserver, report_wait};
 use citius_rpc::{Dialer, Runtime, System, TlsMode};
 use citius_wire::{ClientId, Consistency, ReadType, Token, WriteType};
 use core::net::IpAddr;
@@ -24,6 +25,8 @@ pub(crate) const STAGES_OUTSTANDING_MAX: usize = 4;
 /// Blocks of one file that can be mapped, which is 64 TiB with the default block size. Later blocks are read through
 /// the socket.
 pub(crate) const MAPPED_INDEX_MAX: u32 = 1 << 20;
+/// A wait of at least this long shows a slow under-store, where fetching ahead pays off.
+pub(crate) const SLOW_READ_MIN: Duration = Duration::from_millis(4);
 /// Versions that an open file switches between before its first byte is returned, if the file keeps being replaced.
 pub(crate) const VERSIONS_MAX: usize = 8;
 /// Rings of past epochs kept for reading unpersisted files.
@@ -153,6 +156,12 @@ impl Config {
     #[must_use]
     pub fn for_mount(self, write_type: WriteType) -> Self {
         Self { is_async_through: write_type == WriteType::AsyncThrough, shares_master_connection: true, ..self }
+    }
+
+    /// Reports a wait to [`Config::on_wait`], and returns whether to keep waiting. Code on top of the client can use
+    /// this for its own wait loops.
+    pub fn may_wait(&self, reason: &Error, waited: Duration) -> bool {
+        report_wait(self.on_wait.as_ref(), reason, waited)
     }
 
     /// Whether the client follows links that are stored as files. A mount leaves that to its kernel, and a job acts

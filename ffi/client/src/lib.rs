@@ -19,28 +19,37 @@
 //! # Ok(()) }
 //! ```
 //!
+//! Each part imports only parts that are listed after it. The exception is `freshness/`, which also has methods of the
+//! client.
+//!
 //! | folder or file | contents |
 //! |---|---|
-//! | `client` | [`AsyncClient`], and the state that its parts share |
-//! | `config`, `endpoint` | configuration and internal limits; address and token of the master |
-//! | `cluster/` | signing in, calls to the master, the session that renews claims, routes to workers, retries, why a call waits, which parts answer, and the file of known masters |
-//! | `namespace/` | stat, list, mkdir, delete, rename, mounts, batches; the cache of metadata and its leases |
-//! | `freshness/` | how old each answer may be: scans, and the check of outdated reads |
-//! | `read/` | open files, their requests to the owners of blocks, and symbolic links |
-//! | `prefetch` | has workers fetch other files of a directory that is being read; `read/ahead` does so within a file |
-//! | `mapped/` | reads through memory that is shared with a local worker |
-//! | `write/` | files being written |
+//! | `blocking/` | [`Client`] and the other blocking types, interruption, and [`ReadQueue`] |
+//! | `queue/` | [`CommitQueue`]: the changes that write-back has acknowledged and not sent |
 //! | `draft/` | [`Draft`]: an open file that can be changed anywhere, and is published as a whole |
 //! | `transfer/` | copies; loads, persists, reads and writes of many files; calls in parallel |
-//! | `admin/` | pins and quotas, jobs, lineage, masters, workers |
-//! | `blocking/` | [`Client`] and the other blocking types, interruption, and [`ReadQueue`] |
-//! | `activity/` | counts calls by directory and kind, and reports them for `citius top` |
+//! | `admin/` | pins and quotas, jobs, lineage, masters, workers, users |
+//! | `write/` | files being written |
+//! | `namespace/` | stat, list, mkdir, delete, rename, mounts; the further calls of S3 and of a POSIX mount |
+//! | `read/` | open files, their requests to the owners of blocks, read-ahead, and symbolic links |
+//! | `lookup/` | gets metadata from the cache, or else from the master under a lease |
+//! | `calls/` | requests to the master, retries, why a call waits, and the counting of calls |
+//! | `client` | [`AsyncClient`], which holds the state of the following parts |
+//! | `cluster/` | routes to workers, the session that renews claims, and fallback to a standby |
+//! | `activity/` | the counts of calls and of traffic, for `citius top` |
+//! | `metadata/` | the cache of metadata and its leases |
+//! | `freshness/` | how old each answer may be: scans, and the reads that may have been outdated |
+//! | `prefetch/` | chooses the small files to fetch ahead, and divides the memory for large ones |
+//! | `mapped/` | the memory that is shared with a local worker |
+//! | `endpoint/` | address and token of the master, signing in, and the file of known masters |
+//! | `config`, `wait_observer` | configuration and internal limits; [`WaitObserver`] |
 //! | `exit` | [`ExitCheck`]: fails the exit of a program that has lost an unclosed file |
-//! | `error`, `stats` | the error type; the counters of a client |
+//! | `paths`, `error`, `stats` | the parsing of paths; the error type; the counters of a client |
 
 mod activity;
 mod admin;
 mod blocking;
+mod calls;
 mod client;
 mod cluster;
 mod config;
@@ -49,46 +58,50 @@ mod endpoint;
 mod error;
 mod exit;
 mod freshness;
+mod lookup;
 mod mapped;
+mod metadata;
 mod namespace;
+mod paths;
 mod prefetch;
 mod queue;
 mod read;
 mod stats;
 mod transfer;
+mod wait_observer;
 mod write;
 
 pub use activity::LAST_REPORT_TIMEOUT;
-pub use admin::meter::TrafficMeter;
+pub use activity::meter::TrafficMeter;
 pub use blocking::{
     BlockingDraft, Client, File, Listing, QueuedRead, ReadQueue, Walk, WalkEntry, WalkError, Writer, interruptible,
     is_interrupted, wait,
 };
+pub use calls::probe::Answering;
 pub use citius_rpc::{TlsMode, process_id};
 pub use client::{AsyncClient, connect_patiently};
 pub use cluster::fallback::{WORKER_ADDRESS_DEFAULT, socket_directory};
-pub use cluster::probe::Answering;
 pub use cluster::session::KeptClaim;
-pub use cluster::sign_in::Identity;
-pub use cluster::wait::WaitObserver;
 pub use config::{Config, Local};
 pub use draft::{
     Draft, FILE_BYTES_MAX, FileVersion, LOG_CHECK_INTERVAL, LocalCopy, LogSchedule, OpenMode, SavedDraft, SpoolSpace,
     TrackedFile, open_if_there,
 };
+pub use endpoint::sign_in::Identity;
 pub use endpoint::{Endpoint, Location};
 pub use error::{Error, none_if_missing};
 pub use exit::ExitCheck;
 pub use freshness::Asker;
+pub use lookup::is_link;
 pub use mapped::file_map::FileMap;
 pub use mapped::view::{ReadBytes, View};
+pub use metadata::watches::Lease;
 pub use namespace::listing::AsyncListing;
 pub use namespace::posix::PathChange;
-pub use namespace::watch::Lease;
 pub use namespace::{MountChange, MountOptions};
 pub use queue::{CommitQueue, QUEUE_FILE, QueueEvent, QueueOwner, QueuedChange, QueuedFile, Reach, is_refusal};
-pub use read::file::{AsyncFile, BlockLocation, BlockResidence};
-pub use read::links::is_link;
+pub use read::file::AsyncFile;
+pub use read::residency::{BlockLocation, BlockResidence};
 pub use stats::ClientStats;
 pub use transfer::copy::CopyTarget;
 pub use transfer::loader::LoadScope;
@@ -96,6 +109,7 @@ pub use transfer::modes::closed_mode;
 pub use transfer::parallel::{CALLS_IN_FLIGHT_MAX, change_in_parallel, in_parallel};
 pub use transfer::persist::Uploads;
 pub use transfer::residency::{Cached, EvictionMark};
+pub use wait_observer::WaitObserver;
 pub use write::writer::{AsyncWriter, CreateOptions, Written};
 
 /// Types of the wire protocol that appear in this crate's interface.

@@ -1,7 +1,7 @@
 //! Pins and quotas. docs/cache.md describes what workers do with them.
 
+use crate::calls::retry::BACKOFF;
 use crate::client::AsyncClient;
-use crate::cluster::retry::BACKOFF;
 use crate::error::Error;
 use citius_wire::{CacheRuleInfo, Operation, Outcome, Status};
 

@@ -1,6 +1,7 @@
 //! The indexes in which a bucket has the attributes of its paths.
 
-use crate::{AsyncClient, Error};
+use crate::client::AsyncClient;
+use crate::error::Error;
 use citius_wire::{IndexAction, IndexInfo, IndexOutcome, Operation, Outcome};
 
 impl AsyncClient {

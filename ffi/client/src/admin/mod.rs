@@ -5,6 +5,5 @@ mod indexes;
 mod jobs;
 mod lineage;
 mod masters;
-pub(crate) mod meter;
 mod users;
 mod workers;

@@ -1,10 +1,11 @@
-//! Users, their tokens, and the ACLs of paths.
+//! Users, their tokens and their usage, and the ACLs of paths.
 
 use crate::client::AsyncClient;
 use crate::error::Error;
-use crate::namespace::parse_path;
+use crate::paths::parse_path;
 use citius_wire::{
-    AccessOperation, AccessOutcome, AclChange, AclTag, LimitUse, Outcome, Permissions, Token, TokenId, TokenInfo, User,
+    AccessOperation, AccessOutcome, AclChange, AclTag, ActivityInfo, LimitUse, Outcome, Permissions, Token, TokenId,
+    TokenInfo, User,
 };
 use core::time::Duration;
 
@@ -130,6 +131,18 @@ impl AsyncClient {
         }
     }
 
+    /// The heaviest users, clients, mounts and directories of the last seconds. Only superusers get the calls of
+    /// others.
+    ///
+    /// # Errors
+    /// Any status that the master returns.
+    pub async fn activity(&self) -> Result<ActivityInfo, Error> {
+        match self.operate_access(AccessOperation::Activity).await? {
+            Some(AccessOutcome::Activity(info)) => Ok(*info),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
     /// Checks that user and group names exist, to catch typing errors before the names get rights on a path.
     ///
     /// # Errors
@@ -138,7 +151,7 @@ impl AsyncClient {
         self.operate_access(AccessOperation::CheckNames(parse_path(path)?.into_string(), names)).await.map(drop)
     }
 
-    pub(crate) async fn operate_access(&self, operation: AccessOperation) -> Result<Option<AccessOutcome>, Error> {
+    async fn operate_access(&self, operation: AccessOperation) -> Result<Option<AccessOutcome>, Error> {
         match self.0.execute(operation.into(), self.0.deadline()).await? {
             Outcome::Access(outcome) => Ok(Some(*outcome)),
             Outcome::Done => Ok(None),

@@ -1,15 +1,24 @@
 //! The blocking client, and its listings.
 
 use super::{File, Writer, forward, wait};
-use crate::{
-    AsyncClient, AsyncListing, CALLS_IN_FLIGHT_MAX, Cached, Config, CreateOptions, Endpoint, Error, EvictionMark,
-    MountChange, MountOptions, Written,
-};
+use crate::activity::LAST_REPORT_TIMEOUT;
+use crate::client::AsyncClient;
+use crate::config::Config;
+use crate::endpoint::Endpoint;
+use crate::error::Error;
+use crate::namespace::listing::AsyncListing;
+use crate::namespace::{MountChange, MountOptions};
+use crate::stats::ClientStats;
+use crate::transfer::loader::LoadScope;
+use crate::transfer::parallel::CALLS_IN_FLIGHT_MAX;
+use crate::transfer::residency::{Cached, EvictionMark};
+use crate::write::writer::{CreateOptions, Written};
 use citius_rpc::{STOP_CHECK_INTERVAL, race};
 use citius_wire::{
-    Attributes, BacklogInfo, CacheRuleInfo, ClientId, ClusterInfo, FileInfo, JobId, JobInfo, JobOperation, JobOutcome,
-    JobSpec, LineageId, LineageInfo, LineageSpec, MasterHealth, MasterInfo, MountCheckup, MountInfo, Operation,
-    Outcome, ReadType, RunReport, StateDigest, Ttl, TtlInfo, WorkerStatus, WriterInfo,
+    AclChange, AclTag, ActivityInfo, Attributes, BacklogInfo, CacheRuleInfo, ClientId, ClusterInfo, Expected, FileInfo,
+    JobId, JobInfo, JobOperation, JobOutcome, JobSpec, LimitUse, LineageId, LineageInfo, LineageSpec, MasterHealth,
+    MasterInfo, MountCheckup, MountInfo, Operation, Outcome, Permissions, ReadType, RunReport, StateDigest, Token,
+    TokenId, TokenInfo, Ttl, TtlInfo, User, WorkerStatus, WriteTerms, WriterInfo,
 };
 use core::cell::Cell;
 use core::task::{Poll, ready};
@@ -34,7 +43,7 @@ impl Client {
 
     /// As [`AsyncClient::report_now`], blocking, for a process that is about to end.
     pub fn report_last_calls(&self) {
-        drop(wait(self.0.report_now(None, crate::LAST_REPORT_TIMEOUT)));
+        drop(wait(self.0.report_now(None, LAST_REPORT_TIMEOUT)));
     }
 
     /// The same client, for async code.
@@ -44,18 +53,18 @@ impl Client {
 
     forward! { AsyncClient:
         fn id() -> ClientId;
-        fn stats() -> crate::ClientStats;
+        fn stats() -> ClientStats;
         fn master() -> String;
         fn config() -> &Config;
         fn endpoint() -> Endpoint;
         fn masters_after_fork() -> Option<String>;
 
-        async fn activity() -> crate::ActivityInfo;
+        async fn activity() -> ActivityInfo;
         async fn open(path: &str) -> File;
         async fn open_no_follow(path: &str) -> File;
         async fn open_with(path: &str, read_type: ReadType) -> File;
         async fn create(path: &str, options: CreateOptions) -> Writer;
-        async fn create_with(path: &str, options: CreateOptions, terms: &crate::WriteTerms) -> Writer;
+        async fn create_with(path: &str, options: CreateOptions, terms: &WriteTerms) -> Writer;
 
         async fn copy(from: &File, to: &str, options: CreateOptions, on_progress: &dyn Fn(u64) -> bool) -> Written;
         async fn copy_with_attributes(
@@ -78,7 +87,7 @@ impl Client {
         async fn mkdir(path: &str, parents: bool) -> ();
         async fn mkdir_with(path: &str, parents: bool, attributes: &Attributes) -> ();
         async fn delete(path: &str, recursive: bool) -> ();
-        async fn delete_file(path: &str, expected: crate::Expected) -> ();
+        async fn delete_file(path: &str, expected: Expected) -> ();
         async fn rename(from: &str, to: &str, overwrite: bool) -> ();
         async fn set_attributes(path: &str, attributes: Attributes) -> ();
         async fn copy_extended_attributes(from: &str, to: &str) -> ();
@@ -134,18 +143,18 @@ impl Client {
         async fn lineage_report(id: LineageId, run: u32, report: RunReport) -> ();
 
         async fn extended_attributes(path: &str) -> Vec<(String, Vec<u8>)>;
-        async fn whoami() -> crate::User;
-        async fn limit_uses(user: Option<&str>) -> Vec<crate::LimitUse>;
-        async fn check_names(path: &str, names: Vec<crate::AclTag>) -> ();
-        async fn users() -> Vec<crate::User>;
-        async fn add_user(user: crate::User) -> ();
-        async fn set_user(user: crate::User) -> ();
+        async fn whoami() -> User;
+        async fn limit_uses(user: Option<&str>) -> Vec<LimitUse>;
+        async fn check_names(path: &str, names: Vec<AclTag>) -> ();
+        async fn users() -> Vec<User>;
+        async fn add_user(user: User) -> ();
+        async fn set_user(user: User) -> ();
         async fn remove_user(name: &str) -> ();
-        async fn issue_token(user: &str, note: &str, lifetime: Option<Duration>) -> crate::Token;
-        async fn tokens() -> Vec<crate::TokenInfo>;
-        async fn revoke_token(id: crate::TokenId) -> ();
-        async fn permissions(path: &str) -> crate::Permissions;
-        async fn change_acl(path: &str, change: crate::AclChange) -> ();
+        async fn issue_token(user: &str, note: &str, lifetime: Option<Duration>) -> Token;
+        async fn tokens() -> Vec<TokenInfo>;
+        async fn revoke_token(id: TokenId) -> ();
+        async fn permissions(path: &str) -> Permissions;
+        async fn change_acl(path: &str, change: AclChange) -> ();
 
         async fn cluster() -> ClusterInfo;
         async fn masters() -> Vec<MasterInfo>;
@@ -237,14 +246,14 @@ impl Client {
         next: impl FnMut(bool) -> Option<T>,
         done: impl FnMut(T, Result<u64, Error>),
     ) {
-        self.load_all_while(crate::LoadScope::Owners, blocks_in_flight_max, next, done, &|| true);
+        self.load_all_while(LoadScope::Owners, blocks_in_flight_max, next, done, &|| true);
     }
 
     /// As [`Client::load_all`], but returns as soon as `should_continue` is false, also in the middle of a file. `done`
     /// is not called for unfinished files.
     pub fn load_all_while<T: AsRef<str>>(
         &self,
-        scope: crate::LoadScope,
+        scope: LoadScope,
         blocks_in_flight_max: usize,
         mut next: impl FnMut(bool) -> Option<T>,
         mut done: impl FnMut(T, Result<u64, Error>),
@@ -303,7 +312,7 @@ impl Listing {
     /// many directories with each request. The time is that of [`Runtime::lease_time`](citius_rpc::Runtime::lease_time).
     #[must_use]
     pub fn in_walk(mut self, began: std::time::Instant, is_top: bool) -> Self {
-        (self.listing.walk_began, self.listing.begins_walk) = (Some(began), is_top);
+        (self.listing.pages.walk_began, self.listing.pages.begins_walk) = (Some(began), is_top);
         self
     }
 

@@ -1,7 +1,10 @@
 //! A blocking wrapper for `Draft`, an open file whose changes stay private until they are published.
 
 use super::{Client, Writer, wait};
-use crate::{Attributes, CreateOptions, Draft, Error, OpenMode, SpoolSpace};
+use crate::draft::{Draft, OpenMode, SpoolSpace};
+use crate::error::Error;
+use crate::write::writer::CreateOptions;
+use citius_wire::Attributes;
 
 /// A [`Draft`] whose calls block. They can be interrupted like the calls of a [`Client`], and return the draft's
 /// errors.

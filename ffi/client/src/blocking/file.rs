@@ -1,7 +1,11 @@
 //! An open file, for blocking code.
 
 use super::{forward, is_interrupted, wait};
-use crate::{AsyncFile, BlockLocation, BlockResidence, Error, FileMap, View};
+use crate::error::Error;
+use crate::mapped::file_map::FileMap;
+use crate::mapped::view::View;
+use crate::read::file::AsyncFile;
+use crate::read::residency::{BlockLocation, BlockResidence};
 use citius_wire::{FileInfo, FileKey, NamespacePath};
 use core::ops::Range;
 

@@ -38,14 +38,14 @@ macro_rules! forward {
     ($inner:ident: async fn $name:ident(from: &File, $($argument:ident: $type:ty),*) -> $output:ty; $($rest:tt)*) => {
         #[doc = concat!("As [`", stringify!($inner), "::", stringify!($name), "`], blocking. It has the same errors.")]
         pub fn $name(&self, from: &File, $($argument: $type),*) -> Result<$output, Error> {
-            super::wait(self.0.$name(from.as_async(), $($argument),*))?
+            wait(self.0.$name(from.as_async(), $($argument),*))?
         }
         forward!($inner: $($rest)*);
     };
     ($inner:ident: async fn $name:ident($($argument:ident: $type:ty),*) -> $output:ty; $($rest:tt)*) => {
         #[doc = concat!("As [`", stringify!($inner), "::", stringify!($name), "`], blocking. It has the same errors.")]
         pub fn $name(&self, $($argument: $type),*) -> Result<$output, Error> {
-            super::wait(self.0.$name($($argument),*))?.map(Into::into)
+            wait(self.0.$name($($argument),*))?.map(Into::into)
         }
         forward!($inner: $($rest)*);
     };

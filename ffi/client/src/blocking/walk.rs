@@ -1,7 +1,9 @@
 //! Recursive listing of the namespace. Entries are listed while the caller processes earlier ones, so a tree is never
 //! in memory as a whole.
 
-use crate::{Client, EntryKind, Error, FileInfo, Listing, Status};
+use crate::blocking::{Client, Listing};
+use crate::error::Error;
+use citius_wire::{EntryKind, FileInfo, Status};
 
 /// A file or directory of the namespace.
 pub struct WalkEntry {

@@ -1,9 +1,10 @@
 //! A file being written, for blocking code.
 
 use super::{forward, interrupt, wait};
-use crate::{AsyncWriter, Error, Written};
+use crate::error::Error;
+use crate::write::writer::{AsyncWriter, Written};
 use citius_rpc::{Deadline, STOP_CHECK_INTERVAL, block_on};
-use citius_wire::NamespacePath;
+use citius_wire::{Attributes, NamespacePath};
 use std::io;
 
 /// Writes one file from start to end, as an [`AsyncWriter`] whose calls block.
@@ -27,7 +28,7 @@ impl Writer {
 
     /// As [`AsyncWriter::close`], blocking. It has the same errors.
     pub fn close(mut self) -> Result<Written, Error> {
-        wait(self.0.complete(&[], crate::Attributes::default()))?
+        wait(self.0.complete(&[], Attributes::default()))?
     }
 
     /// Discards the file. Dropping the writer does the same.

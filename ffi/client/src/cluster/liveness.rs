@@ -89,7 +89,7 @@ impl Liveness {
 
 /// Whether a shard answers once. A refusal counts. The connection must be [exclusive](Usage::Exclusive), because a busy
 /// shard may have stopped reading from the others.
-pub(super) async fn answers(connect: impl Future<Output = Result<Checkout, Fault>>, deadline: Deadline) -> bool {
+pub(crate) async fn answers(connect: impl Future<Output = Result<Checkout, Fault>>, deadline: Deadline) -> bool {
     let call = async { connect.await?.call(&CountersRequest {}).await };
     matches!(deadline.limit(call).await, Ok(_) | Err(Fault::Failed(_)))
 }

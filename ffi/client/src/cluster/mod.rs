@@ -1,13 +1,13 @@
-//! How a client reaches its cluster: calls to the master, the routes to workers, and what happens while they do not
-//! answer.
+//! What a client knows of its cluster, and keeps up in the background.
+//!
+//! | file | content |
+//! |---|---|
+//! | `routes` | the rings, and the connections to their workers |
+//! | `liveness` | tells a worker that hangs from one that waits |
+//! | `fallback` | sends reads to a standby while no master answers |
+//! | `session` | the poll that renews claims and leases, and takes reports |
 
 pub(crate) mod fallback;
 pub(crate) mod liveness;
-pub(crate) mod master;
-pub(crate) mod masters_file;
-pub(crate) mod probe;
-pub(crate) mod retry;
 pub(crate) mod routes;
 pub(crate) mod session;
-pub(crate) mod sign_in;
-pub(crate) mod wait;

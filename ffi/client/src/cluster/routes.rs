@@ -242,6 +242,11 @@ impl Rings {
             }
         }
     }
+
+    /// The memory of the workers, or 0 if no ring is known yet.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.newest().map_or(0, |routes| routes.memory_bytes())
+    }
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@
 //! the master.
 
 use super::fallback::Fallback;
+use crate::activity::meter::TrafficMeter;
 use crate::activity::{REPORT_INTERVAL, Reporter};
-use crate::admin::meter::TrafficMeter;
 use crate::error::Error;
-use crate::namespace::cache::MetadataCache;
+use crate::metadata::MetadataCache;
 use citius_rpc::{Backoff, Deadline, Masters, Runtime, race};
 use citius_wire::{
     ActivityReport, Batch, Claim, HoldId, Operation, Outcome, Poll, Polled, RECALL_POLL_INTERVAL, Report, SESSION_TERM,

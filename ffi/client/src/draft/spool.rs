@@ -3,11 +3,13 @@
 
 use super::spool_file::{DraftFolder, Loaded, SpoolFile, descriptors_max};
 use super::spool_usage::{Holder, Usage};
+use crate::activity::meter::TrafficMeter;
 use crate::error::Error;
 use citius_rpc::{memory_budget, usable_memory};
-use citius_wire::{LimitUse, Status};
+use citius_wire::Status;
 use core::ops::Range;
-use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use core::sync::atomic::AtomicU64;
+use core::sync::atomic::Ordering::Relaxed;
 use memmap2::Mmap;
 use parking_lot::Mutex;
 use rangemap::RangeSet;
@@ -131,16 +133,6 @@ impl SpoolSpace {
         Ok(Self { saved: None, ..self.clone() })
     }
 
-    /// Reports the spool usage of the users who occupy the most space. A handle from `for_volume` reports only its own
-    /// volume.
-    pub(crate) fn largest_uses(&self) -> Vec<LimitUse> {
-        let is_own = |holder: &Holder| match self.holder {
-            Holder::Volume(_) => *holder == self.holder,
-            _ => matches!(holder, Holder::User(_)),
-        };
-        self.shared.bytes.lock().largest_uses(is_own, self.shared.bytes_max)
-    }
-
     /// Lists the drafts that are saved on disk, by the numbers that name their files.
     pub fn saved(&self) -> Vec<u64> {
         self.saved.iter().flat_map(|folder| folder.numbers()).flatten().collect()
@@ -192,6 +184,19 @@ impl SpoolSpace {
         let usage = files.describe(&self.holder, limit);
         let text = format!("it may have {limit} files open ({usage}): close files, or raise `ulimit -n` for the mount");
         Err(io::Error::new(io::ErrorKind::QuotaExceeded, text))
+    }
+}
+
+impl TrafficMeter {
+    /// Records, for the next report, who uses the most of a FUSE mount's spool (its disk space for unpublished writes).
+    /// A handle from [`SpoolSpace::for_volume`] reports only its own volume.
+    pub fn note_spool(&self, spool: &SpoolSpace) {
+        let is_own = |holder: &Holder| match spool.holder {
+            Holder::Volume(_) => *holder == spool.holder,
+            _ => matches!(holder, Holder::User(_)),
+        };
+        let uses = spool.shared.bytes.lock().largest_uses(is_own, spool.shared.bytes_max);
+        self.0.lock().spool = uses;
     }
 }
 

@@ -1,17 +1,13 @@
-//! Directory listings, fetched page by page.
+//! The listing that a program gets, in which symbolic links are followed.
 
-use crate::client::ClientInner;
-use crate::cluster::retry::Retry;
-use crate::cluster::wait::{Awaited, MasterWait};
 use crate::error::Error;
-use crate::freshness::{Need, Subject};
-use crate::namespace::cache::{Answer, LISTED_NAMES_MAX, Lookup, Query, Ticket};
+use crate::lookup::is_link;
+use crate::lookup::pages::Pages;
 use crate::read::links::{LastName, describe_target, real_path};
-use citius_rpc::{Checkout, Deadline, Fault, Usage, boxed, race};
-use citius_wire::{FileInfo, Flags, LIST_PAGE_ENTRIES_MAX, LeaseGrant, List, ListPage, NamespacePath};
+use citius_rpc::boxed;
+use citius_wire::FileInfo;
 use futures::future::try_join_all;
 use futures::{Stream, stream};
-use std::sync::Arc;
 
 /// The most symbolic links that a listing follows at the same time.
 const LINKS_IN_FLIGHT_MAX: usize = 256;
@@ -22,117 +18,34 @@ const LINKS_IN_FLIGHT_MAX: usize = 256;
 /// several pages occupies a connection until its last page has arrived. If that connection breaks, the listing resumes
 /// after the last entry received. It ends once it has returned an error.
 pub struct AsyncListing {
-    client: Arc<ClientInner>,
-    path: NamespacePath,
-    /// Name of the last entry received.
-    after: String,
-    remaining: Option<u64>,
-    page: std::vec::IntoIter<FileInfo>,
-    /// See [`List::is_ahead`].
-    is_ahead: bool,
-    /// The freshness of all pages, from the first request on.
-    need: Option<Need>,
+    pub(crate) pages: Pages,
     /// Whether the page has links that are still to be followed.
-    has_links: bool,
-    stream: PageStream,
-    unnameable: u64,
-    /// See [`List::begins_walk`].
-    pub(crate) begins_walk: bool,
-    /// When the walk began that this listing is a part of.
-    pub(crate) walk_began: Option<std::time::Instant>,
-    /// The directory's lease and the entries received so far, collected for the metadata cache. `None` if the listing
-    /// will not be cached.
-    leased: Option<(Ticket, LeaseGrant, Vec<FileInfo>)>,
-}
-
-enum PageStream {
-    /// The listing has not started. It is for the whole directory, so the cache may have it.
-    Cacheable,
-    /// The next page was not requested yet, or its connection was lost.
-    NotRequested,
-    /// The next page is on its way.
-    Requested(Box<Checkout>),
-    Ended,
+    pub(super) has_links: bool,
 }
 
 impl AsyncListing {
-    pub(crate) fn new(client: Arc<ClientInner>, path: NamespacePath, after: String, limit: Option<u64>) -> Self {
-        let stream = match limit {
-            Some(0) => PageStream::Ended,
-            None if after.is_empty() => PageStream::Cacheable,
-            _ => PageStream::NotRequested,
-        };
-        Self {
-            is_ahead: false,
-            need: None,
-            has_links: false,
-            client,
-            path,
-            after,
-            remaining: limit,
-            page: Vec::new().into_iter(),
-            stream,
-            unnameable: 0,
-            begins_walk: false,
-            walk_began: None,
-            leased: None,
-        }
-    }
-
-    /// Makes this a listing that no program has asked for.
-    pub(crate) fn ahead(self, need: Need) -> Self {
-        Self { is_ahead: true, need: Some(need), ..self }
-    }
-
     /// The number of names so far that exist in the under-store but cannot be represented in Citius. They are skipped.
     pub fn unnameable(&self) -> u64 {
-        self.unnameable
+        self.pages.unnameable
     }
 
     /// The next entry, or `None` at the end. Can be cancelled and repeated.
     pub async fn next(&mut self) -> Option<Result<FileInfo, Error>> {
-        loop {
-            if self.has_links
-                && let Err(error) = self.follow_links().await
-            {
-                (self.page, self.has_links, self.stream) = (Vec::new().into_iter(), false, PageStream::Ended);
+        while self.has_links || self.is_between_pages() {
+            let step = if self.has_links { self.follow_links().await } else { self.fetch_page().await };
+            if let Err(error) = step {
+                self.pages.end();
+                self.has_links = false;
                 return Some(Err(error));
             }
-            if let Some(entry) = self.next_buffered() {
-                return Some(Ok(entry));
-            }
-            if self.remaining == Some(0) {
-                self.stream = PageStream::Ended;
-            }
-            if matches!(self.stream, PageStream::Ended) {
-                return None;
-            }
-            // Keep looping after an empty page: it is not the end if all of its names were skipped as invalid in
-            // Citius.
-            let client = Arc::clone(&self.client);
-            let is_first = self.after.is_empty();
-            let (fetched, spent) = client.timed(self.fetch_page()).await;
-            if !self.is_ahead {
-                client.note_page(self.path.as_str(), is_first, self.page.as_slice());
-                client.count_listing(&self.path, spent);
-            }
-            let fetched = match fetched {
-                Err(error) if !self.is_ahead && client.may_be_behind_link(&error) => self.enter_link(error).await,
-                fetched => fetched,
-            };
-            if let Err(error) = fetched {
-                self.stream = PageStream::Ended;
-                return Some(Err(error.with_path(&self.path)));
-            }
-            self.has_links =
-                !self.is_ahead && self.client.config.follows_links() && self.page.as_slice().iter().any(crate::is_link);
         }
+        self.pages.next_buffered().map(Ok)
     }
 
     /// Whether all received entries have been consumed and another page may follow, so that [`AsyncListing::next`] may
     /// have to wait.
     pub fn is_between_pages(&self) -> bool {
-        self.page.as_slice().is_empty() && !matches!(self.stream, PageStream::Ended)
+        self.pages.page.as_slice().is_empty() && !self.pages.is_last()
     }
 
     /// The entries as a [`Stream`].
@@ -142,25 +55,26 @@ impl AsyncListing {
 
     /// Returns the next entry that has already been received, without fetching another page.
     pub(crate) fn next_buffered(&mut self) -> Option<FileInfo> {
-        if self.has_links {
-            return None;
-        }
-        let entry = self.page.next()?;
-        self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(1));
-        Some(entry)
+        if self.has_links { None } else { self.pages.next_buffered() }
     }
 
-    /// Turns to the directory that the path leads to, which the next request lists.
-    async fn enter_link(&mut self, refusal: Error) -> Result<(), Error> {
-        self.path = real_path(&self.client, &self.path, LastName::Followed, refusal).await?;
-        (self.stream, self.leased) = (PageStream::NotRequested, None);
-        Ok(())
+    /// Fetches the next page, or turns to the directory that a link in the path leads to.
+    async fn fetch_page(&mut self) -> Result<(), Error> {
+        let pages = &mut self.pages;
+        let fetched = match pages.fetch().await {
+            Err(error) if pages.client.may_be_behind_link(&error) => {
+                real_path(&pages.client, &pages.path, LastName::Followed, error).await.map(|real| pages.turn_to(real))
+            }
+            fetched => fetched,
+        };
+        self.has_links = pages.client.config.follows_links() && pages.page.as_slice().iter().any(is_link);
+        fetched.map_err(|error| error.with_path(&pages.path))
     }
 
     #[boxed]
     async fn follow_links(&mut self) -> Result<(), Error> {
-        let (client, directory) = (&self.client, &self.path);
-        let mut links = Vec::from_iter(self.page.as_mut_slice().iter_mut().filter(|info| crate::is_link(info)));
+        let (client, directory) = (&self.pages.client, &self.pages.path);
+        let mut links = Vec::from_iter(self.pages.page.as_mut_slice().iter_mut().filter(|info| is_link(info)));
         for part in links.chunks_mut(LINKS_IN_FLIGHT_MAX) {
             let mut described = Vec::new();
             for link in part {
@@ -172,159 +86,10 @@ impl AsyncListing {
         self.has_links = false;
         Ok(())
     }
-
-    /// Before the first entry: whether this client or the master has the listing, so that no store is asked.
-    pub(crate) async fn is_cached(&mut self) -> bool {
-        self.consult_cache(self.client.deadline()).await.is_ok()
-            && (matches!(self.stream, PageStream::Ended)
-                || self.leased.as_ref().is_some_and(|(_, grant, _)| grant.listed_names > 0))
-    }
-
-    fn need(&mut self) -> Need {
-        if !self.client.config.cached_listings {
-            return Need::of_uncached_listing(self.walk_began, self.client.config.runtime.lease_time());
-        }
-        let path = self.path.as_str();
-        let need = *self.need.get_or_insert_with(|| {
-            if self.begins_walk {
-                self.client.note_walk(path);
-            }
-            self.client.need(Subject { path, is_listing: true })
-        });
-        // Outside a scan the age stays, so that a client that asks the store does not come to accept a millisecond.
-        if need.scan_ms == 0 { need } else { Need { now: self.client.config.runtime.lease_time(), ..need } }
-    }
-
-    /// Takes the whole listing from the cache, or else asks for a lease under which to cache it.
-    async fn consult_cache(&mut self, deadline: Deadline) -> Result<(), Error> {
-        let need = self.need();
-        match self.client.look_up(Query::List, &self.path, need) {
-            Lookup::Hit(Answer::Listing(listing)) => {
-                let ListPage { entries, unnameable } = Arc::unwrap_or_clone(listing);
-                (self.page, self.unnameable, self.stream) = (entries.into_iter(), unnameable, PageStream::Ended);
-                return Ok(());
-            }
-            Lookup::Miss(ticket) => {
-                let leased = self.client.lease_listing(&self.path, (ticket, need), deadline).await?;
-                self.leased = leased.map(|(ticket, grant)| (ticket, grant, Vec::new()));
-            }
-            Lookup::Hit(_) | Lookup::Uncacheable => {}
-        }
-        self.stream = PageStream::NotRequested;
-        Ok(())
-    }
-
-    /// Receives the next page, with retries.
-    #[boxed]
-    async fn fetch_page(&mut self) -> Result<(), Error> {
-        let client = Arc::clone(&self.client);
-        let deadline = client.deadline();
-        if matches!(self.stream, PageStream::Cacheable) {
-            self.consult_cache(deadline).await?;
-        }
-        if matches!(self.stream, PageStream::Ended) {
-            return Ok(());
-        }
-        // A standby gets a request for each page, so no listing depends on a connection to it.
-        let limit = self.remaining.unwrap_or(u64::MAX).min(LIST_PAGE_ENTRIES_MAX as u64);
-        let one_page = List { limit, ..self.list() };
-        let from_masters = async { self.fetch_from_leader(deadline).await.map(|()| None) };
-        let convert =
-            |answer: Result<ListPage, Fault>| answer.map(Some).map_err(|fault| Error::from_fault(fault, "a worker"));
-        let fetched = client.fallback.hedge(&one_page, deadline, from_masters, convert).await;
-        if let Some(page) = fetched.map_err(|error| client.explain_fallback(error))? {
-            let has_more = page.entries.len() as u64 == limit;
-            self.take_page(page);
-            self.cache_page(has_more);
-            self.stream = if has_more { PageStream::NotRequested } else { PageStream::Ended };
-        }
-        Ok(())
-    }
-
-    async fn fetch_from_leader(&mut self, deadline: Deadline) -> Result<(), Error> {
-        let (client, path) = (Arc::clone(&self.client), self.path.clone());
-        let mut retry = Retry::new(deadline, &client);
-        let mut wait = MasterWait::new(&client, Awaited::Listing(path.as_str()), deadline);
-        loop {
-            let (fault, was_idle) = match self.request(deadline).await {
-                Ok(mut leader) => match self.receive_page(&mut leader, &mut wait).await {
-                    Ok(has_more) => {
-                        self.cache_page(has_more);
-                        if has_more {
-                            leader.make_exclusive();
-                        }
-                        self.stream = if has_more { PageStream::Requested(leader) } else { PageStream::Ended };
-                        return Ok(());
-                    }
-                    Err(fault) => (fault, leader.was_idle()),
-                },
-                Err(fault) => (fault, false),
-            };
-            wait.before_retry(&mut retry, fault.within(deadline), was_idle).await?;
-        }
-    }
-
-    /// Collects the page that has just arrived. After the last page, stores the whole listing in the cache.
-    fn cache_page(&mut self, has_more: bool) {
-        let Some((ticket, grant, mut entries)) = self.leased.take() else { return };
-        entries.extend_from_slice(self.page.as_slice());
-        if !has_more {
-            let listing = Answer::Listing(Arc::new(ListPage { entries, unnameable: self.unnameable }));
-            let mut cache = self.client.metadata.lock();
-            cache.record(Query::List, &self.path, ticket, Some((grant, listing)));
-            if self.is_ahead && self.client.config.is_posix_mount() {
-                cache.doubt_listed_files(&self.path);
-            }
-        } else if entries.len() < LISTED_NAMES_MAX {
-            self.leased = Some((ticket, grant, entries));
-        }
-    }
-
-    /// Returns the connection on which the next page will arrive. Queues a list request first, unless one is in
-    /// progress.
-    async fn request(&mut self, deadline: Deadline) -> Result<Box<Checkout>, Fault> {
-        if let PageStream::Requested(leader) = core::mem::replace(&mut self.stream, PageStream::NotRequested) {
-            return Ok(leader);
-        }
-        let usage = if self.client.config.shares_master_connection { Usage::Small } else { Usage::Exclusive };
-        let mut leader = self.client.masters.checkout(usage, deadline).await?;
-        leader.queue(&self.list());
-        Ok(Box::new(leader))
-    }
-
-    /// The request for the rest of the listing.
-    fn list(&mut self) -> List {
-        let need = self.need();
-        List {
-            path: self.path.to_string(),
-            after: self.after.clone(),
-            limit: self.remaining.unwrap_or(0),
-            may_be_cached: self.client.config.cached_listings,
-            begins_walk: self.begins_walk,
-            is_ahead: self.is_ahead,
-            freshness: Some(need.freshness()),
-        }
-    }
-
-    /// Receives one page, and returns whether more pages follow.
-    async fn receive_page(&mut self, leader: &mut Checkout, wait: &mut MasterWait<'_>) -> Result<bool, Fault> {
-        let peer = Arc::clone(leader.peer());
-        let prelude = race(self.client.masters.receive(leader), wait.watch(&peer)).await?;
-        self.take_page(leader.reply::<List>()?);
-        Ok(prelude.flags.has(Flags::MORE))
-    }
-
-    fn take_page(&mut self, page: ListPage) {
-        self.unnameable = self.unnameable.max(page.unnameable);
-        if let Some(last) = page.entries.last() {
-            self.after.clone_from(&last.path);
-        }
-        self.page = page.entries.into_iter();
-    }
 }
 
 impl core::fmt::Debug for AsyncListing {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "Listing({} after {:?})", self.path, self.after)
+        write!(f, "Listing({} after {:?})", self.pages.path, self.pages.after)
     }
 }

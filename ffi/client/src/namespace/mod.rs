@@ -1,31 +1,28 @@
-//! Operations on the namespace: stat, list, mkdir, delete, rename, mounts, and batches of operations.
+//! Operations on the namespace: stat, list, mkdir, delete, rename and mounts.
+//!
+//! | file | content |
+//! |---|---|
+//! | `listing` | the entries of a directory, with their links followed |
+//! | `objects` | the further calls of object protocols such as S3 |
+//! | `posix`, `watch` | the further calls of a POSIX mount; leases for its kernel's caches |
 
-pub(crate) mod cache;
-mod leases;
 pub(crate) mod listing;
 mod objects;
 pub(crate) mod posix;
-pub(crate) mod watch;
+mod watch;
 
-use crate::client::{AsyncClient, ClientInner};
-use crate::cluster::master::{FailedCall, error_at};
-use crate::cluster::retry::Retry;
+use crate::client::AsyncClient;
 use crate::error::Error;
-use crate::namespace::cache::Query;
+use crate::lookup::is_link;
+use crate::lookup::pages::Pages;
 use crate::namespace::listing::AsyncListing;
-use crate::read::links::{LastName, describe_target, is_link, real_path};
+use crate::paths::parse_path;
+use crate::read::links::{LastName, describe_target, real_path};
 use citius_rpc::boxed;
 use citius_wire::{
-    Attributes, Batch, ClusterInfo, Failure, FileInfo, HEADER_BYTES_MAX, MountCheckup, MountInfo, NamespacePath,
-    OPERATIONS_MAX, Operation, Outcome, Secret, Serial, Status, WriteType, WriterInfo,
+    Attributes, ClusterInfo, FileInfo, MountCheckup, MountInfo, NamespacePath, Operation, Outcome, Secret, WriteType,
+    WriterInfo,
 };
-use std::sync::Arc;
-
-/// Estimated bytes that one batch may have, and likewise its reply. A header has at most [`HEADER_BYTES_MAX`] bytes;
-/// the difference leaves room for errors of the estimate.
-const BATCH_BYTES_MAX: usize = HEADER_BYTES_MAX - (HEADER_BYTES_MAX / 8);
-/// Bytes that an operation and its reply take in addition to their strings: fixed fields, a capability and attributes.
-const OPERATION_BYTES: usize = 1024;
 
 /// Options of a mount.
 #[derive(Clone, Debug, Default)]
@@ -96,7 +93,10 @@ impl AsyncClient {
     /// # Errors
     /// As [`AsyncClient::list`].
     pub fn list_from(&self, path: &str, after: &str, limit: Option<u64>) -> Result<AsyncListing, Error> {
-        Ok(AsyncListing::new(self.0.clone(), parse_path(path)?, after.to_owned(), limit))
+        Ok(AsyncListing {
+            pages: Pages::new(self.0.clone(), parse_path(path)?, after.to_owned(), limit),
+            has_links: false,
+        })
     }
 
     /// Like [`AsyncClient::list_from`], for a caller that will also list all directories below the entries. The master then
@@ -106,7 +106,7 @@ impl AsyncClient {
     /// As [`AsyncClient::list`].
     pub fn list_for_walk(&self, path: &str, after: &str, limit: Option<u64>) -> Result<AsyncListing, Error> {
         let mut listing = self.list_from(path, after, limit)?;
-        listing.begins_walk = true;
+        listing.pages.begins_walk = true;
         Ok(listing)
     }
 
@@ -160,7 +160,7 @@ impl AsyncClient {
     /// `NotFound`, `ReadOnly`, `InvalidArgument` as [`Attributes::check`], or another status that the master returns.
     pub async fn set_attributes(&self, path: &str, attributes: Attributes) -> Result<(), Error> {
         let path = parse_path(path)?;
-        attributes.check().map_err(|failure| error_at(failure, Some(path.as_str())))?;
+        attributes.check().map_err(|failure| Error::from(failure).with_path(&path))?;
         let operation = Operation::SetAttributes { path: path.to_string(), attributes: Box::new(attributes) };
         self.execute_expecting_done(operation, &path).await
     }
@@ -261,35 +261,6 @@ impl AsyncClient {
         }
     }
 
-    /// Executes operations in order, many in one request, and returns their results in the same order.
-    ///
-    /// Each operation succeeds or fails independently. One that fails with a retryable status is repeated, after the
-    /// others of its request were executed. The master executes each change only once. Waits for at most
-    /// [`Config::timeout`](crate::Config::timeout) for each request.
-    #[boxed]
-    pub async fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Outcome, Error>> {
-        let mut results = Vec::with_capacity(operations.len());
-        let mut rest = operations.into_iter().peekable();
-        while rest.peek().is_some() {
-            let mut part = Vec::new();
-            let mut bytes = 0;
-            while let Some(operation) = rest.next_if(|operation| {
-                part.is_empty()
-                    || (part.len() < OPERATIONS_MAX && bytes + operation_bytes(operation) <= BATCH_BYTES_MAX)
-            }) {
-                bytes += operation_bytes(&operation);
-                part.push(operation);
-            }
-            if bytes > BATCH_BYTES_MAX {
-                let error = Error::new(Status::InvalidArgument, format!("an operation of {bytes} bytes is too long"));
-                results.push(Err(error));
-                continue;
-            }
-            results.extend(self.0.execute_batch(&part).await);
-        }
-        results
-    }
-
     /// Moves the branches at, above and below a path to their newest commits, in a mount of the Hugging Face Hub.
     /// Returns the directories that show another commit now.
     ///
@@ -318,198 +289,5 @@ impl AsyncClient {
     /// `NotFound` if the path is no mount; `InvalidArgument` for another kind of store or of message.
     pub async fn report_events(&self, path: &str, message: &str) -> Result<(), Error> {
         self.change_at(path, |path| Operation::ReportEvents { path, message: message.to_owned() }).await
-    }
-
-    async fn execute(&self, operation: Operation, path: &NamespacePath) -> Result<Outcome, Error> {
-        self.0.execute(operation, self.0.deadline()).await.map_err(|error| error.with_path(path))
-    }
-
-    /// Executes an operation on `path`, which `operation` gets in its normal form. Errors name the path.
-    pub(crate) async fn execute_at(
-        &self,
-        path: &str,
-        operation: impl FnOnce(String) -> Operation,
-    ) -> Result<Outcome, Error> {
-        let path = parse_path(path)?;
-        self.execute(operation(path.to_string()), &path).await
-    }
-
-    /// As [`Self::execute_at`], for an operation that returns nothing.
-    pub(crate) async fn change_at(&self, path: &str, operation: impl FnOnce(String) -> Operation) -> Result<(), Error> {
-        let path = parse_path(path)?;
-        self.execute_expecting_done(operation(path.to_string()), &path).await
-    }
-
-    async fn execute_expecting_done(&self, operation: Operation, path: &NamespacePath) -> Result<(), Error> {
-        match self.execute(operation, path).await? {
-            Outcome::Done => Ok(()),
-            _ => Err(self.unexpected_outcome()),
-        }
-    }
-
-    pub(crate) fn unexpected_outcome(&self) -> Error {
-        self.0.protocol_error("its reply does not fit the operation")
-    }
-}
-
-impl ClientInner {
-    /// The metadata of a path as the master has it, in which a link describes itself.
-    pub(crate) async fn stat_no_follow(self: &Arc<Self>, path: &NamespacePath) -> Result<FileInfo, Error> {
-        let stat = || Operation::Stat { path: path.to_string() };
-        match self.read_metadata(Query::Stat, path, stat).await.map_err(|error| error.with_path(path))? {
-            Outcome::Info(info) => Ok(info),
-            _ => Err(self.protocol_error("its reply does not fit the operation")),
-        }
-    }
-
-    /// Executes operations that fit into one request.
-    pub(crate) async fn execute_batch(&self, operations: &[Operation]) -> Vec<Result<Outcome, Error>> {
-        let (results, mut spent) = self.timed(core::pin::pin!(self.execute_until_final(operations))).await;
-        if operations.iter().any(Operation::is_mutation) {
-            self.note_change();
-        }
-        // Each operation took the whole time, but the program has waited only once.
-        for operation in operations {
-            self.count_operation(operation, spent);
-            spent.waits = Default::default();
-        }
-        results
-    }
-
-    async fn execute_until_final(&self, operations: &[Operation]) -> Vec<Result<Outcome, Error>> {
-        let mut deadline = self.deadline();
-        let mut retry = Retry::new(deadline, self);
-        let first_serial = self.reserve_serials(operations.len());
-        let mut results: Vec<Option<Result<Outcome, Failure>>> = vec![None; operations.len()];
-        let failed_call = loop {
-            if let Err(call) = self.execute_pending(first_serial, operations, &mut results, &mut deadline).await {
-                break Some(call);
-            }
-            let mut failures = results.iter().flatten().filter_map(|result| result.as_ref().err());
-            let Some(retryable) = failures.find(|failure| failure.status.is_retryable()).cloned() else { break None };
-            retry.set_deadline(deadline);
-            if retry.wait(retryable.into()).await.is_err() {
-                break None;
-            }
-        };
-        // After a failed call, results received so far are valid. Whether the other operations were executed is
-        // unknown.
-        let conclude = |(result, operation): (Option<Result<Outcome, Failure>>, _)| match (result, &failed_call) {
-            (Some(Err(failure)), Some(call)) if failure.status.is_retryable() => {
-                Err(call.add_doubt(operation, error_at(failure, path_of(operation))))
-            }
-            (Some(result), _) => result.map_err(|failure| error_at(failure, path_of(operation))),
-            (None, Some(call)) => Err(call.add_doubt(operation, call.error.clone())),
-            (None, None) => unreachable!("every operation of the frame was answered"),
-        };
-        results.into_iter().zip(operations).map(conclude).collect()
-    }
-
-    /// Sends the operations that have no result yet or failed with a retryable status. Each run of consecutive ones is
-    /// a batch of its own, so that every operation keeps its serial.
-    async fn execute_pending(
-        &self,
-        first_serial: Serial,
-        operations: &[Operation],
-        results: &mut [Option<Result<Outcome, Failure>>],
-        deadline: &mut citius_rpc::Deadline,
-    ) -> Result<(), FailedCall> {
-        let is_pending = |result: &Option<Result<Outcome, Failure>>| match result {
-            None => true,
-            Some(result) => result.as_ref().is_err_and(|failure| failure.status.is_retryable()),
-        };
-        let mut start = 0;
-        while start < operations.len() {
-            let count = results[start..].iter().take_while(|result| is_pending(result)).count();
-            if count == 0 {
-                start += 1;
-                continue;
-            }
-            let range = start..start + count;
-            let batch =
-                Batch { first: Serial(first_serial.0 + start as u64), operations: operations[range.clone()].to_vec() };
-            let reply = self.call_master(&batch, deadline).await?;
-            if reply.results.len() != count {
-                let error = self.protocol_error("its reply to a batch has another number of results");
-                return Err(FailedCall { error, is_unanswered: true });
-            }
-            for (slot, result) in results[range].iter_mut().zip(reply.results) {
-                *slot = Some(result);
-            }
-            start += count;
-        }
-        Ok(())
-    }
-}
-
-/// Normalizes a path and checks that it is valid.
-pub(crate) fn parse_path(path: &str) -> Result<NamespacePath, Error> {
-    NamespacePath::parse(path).map_err(|failure| Error::from(failure).with_path(path))
-}
-
-/// The path to name when the operation fails.
-pub(crate) fn path_of(operation: &Operation) -> Option<&str> {
-    match operation {
-        Operation::Stat { path }
-        | Operation::Open { path, .. }
-        | Operation::Lease { path, .. }
-        | Operation::Create { path, .. }
-        | Operation::Mkdir { path, .. }
-        | Operation::Delete { path, .. }
-        | Operation::Rename { from: path, .. }
-        | Operation::Exchange(path, _)
-        | Operation::Link(_, path)
-        | Operation::SetAttributes { path, .. }
-        | Operation::SetPinned { path, .. }
-        | Operation::SetQuota { path, .. }
-        | Operation::MountAdd { path, .. }
-        | Operation::MountRemove { path, .. }
-        | Operation::MountSet { path, .. }
-        | Operation::MountCheck { path, .. }
-        | Operation::AnnounceClose { path, .. }
-        | Operation::Persist { path } => Some(path),
-        Operation::Edit(edit) => Some(edit.change.path()),
-        Operation::Object(operation) => operation.changed_path(),
-        Operation::Job(operation) if let citius_wire::JobOperation::SetTtl(path, _) = &**operation => Some(path),
-        _ => None,
-    }
-}
-
-fn options_bytes(options: &[(String, Secret)]) -> usize {
-    options.iter().map(|(key, value)| key.len() + value.expose().len() + 16).sum()
-}
-
-/// Upper estimate of the header bytes that an operation or its reply takes. Replies repeat the path twice, in the
-/// metadata and in the capability.
-fn operation_bytes(operation: &Operation) -> usize {
-    let text = match operation {
-        Operation::Rename { from, to, .. } | Operation::Exchange(from, to) | Operation::Link(from, to) => {
-            from.len() + to.len()
-        }
-        Operation::MountAdd { path, uri, options, .. } => path.len() + uri.len() + options_bytes(options),
-        Operation::MountSet { path, options, unset, .. } => {
-            path.len() + options_bytes(options) + unset.iter().map(|name| name.len() + 16).sum::<usize>()
-        }
-        Operation::StageStarted { record, .. } | Operation::PublishIntent { record, .. } => record.len(),
-        Operation::PublishDone { token, .. } => token.len(),
-        other => path_of(other).map_or(0, str::len),
-    };
-    OPERATION_BYTES + 2 * text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use citius_wire::{Encoder, Request as _};
-
-    #[test]
-    fn the_longest_batch_fits_a_header() {
-        let path = format!("/{}", "n".repeat(255)).repeat(16);
-        let operation = Operation::Open { path, stale: None };
-        let count = (BATCH_BYTES_MAX / operation_bytes(&operation)).min(OPERATIONS_MAX);
-        let batch = Batch { first: Serial(1), operations: vec![operation; count] };
-        let mut out = Vec::new();
-        Encoder::default().encode(&mut out, Batch::KIND, citius_wire::Flags::default(), 1, &batch, 0);
-        assert!(out.len() < HEADER_BYTES_MAX);
     }
 }

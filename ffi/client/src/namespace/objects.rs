@@ -1,9 +1,9 @@
 //! The calls that object protocols such as S3 need in addition to file calls. [`ObjectOperation`] describes each.
 
-use crate::AsyncFile;
 use crate::client::AsyncClient;
 use crate::error::Error;
-use crate::read::shard_requests::describe;
+use crate::read::file::AsyncFile;
+use crate::read::version::requests::describe;
 use crate::read::version::{Version, parse_opened};
 use citius_rpc::{Fault, boxed};
 use citius_wire::{

@@ -1,11 +1,11 @@
 //! The calls that a POSIX mount needs in addition to file calls: extended attributes, stable ids, advisory locks, and a
 //! clean start after a crash.
 
-use super::parse_path;
 use crate::client::{AsyncClient, connect_patiently};
 use crate::cluster::session::KeptClaim;
 use crate::config::Config;
 use crate::error::Error;
+use crate::paths::parse_path;
 use citius_rpc::boxed;
 use citius_wire::{
     Attributes, CLOSE_NOTICE, Claim, ClientId, EXTENDED_BYTES_MAX, ExtendedChange, FileKey, FileLocks, LOCKS_MAX,
@@ -77,18 +77,6 @@ impl AsyncClient {
             self.set_extended_attribute(to, &name, Some(&value)).await?;
         }
         Ok(())
-    }
-
-    /// Reads the target of a real symbolic link in a folder, or of a link that an object has in its metadata. Returns
-    /// `None` if the path is neither. See also [`AsyncFile::read_link`](crate::AsyncFile::read_link).
-    ///
-    /// # Errors
-    /// `Unsupported` for other under-stores, or another status that the master returns.
-    pub async fn link_target(&self, path: &str) -> Result<Option<String>, Error> {
-        match self.execute_at(path, |path| Operation::LinkTarget { path }).await? {
-            Outcome::LinkTarget(target) => Ok(target),
-            _ => Err(self.unexpected_outcome()),
-        }
     }
 
     /// Returns the stable id of a file or directory, which survives renames and new versions. The first call for each

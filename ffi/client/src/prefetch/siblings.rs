@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 /// The largest file that is prefetched. For larger files the transfer time outweighs the store's latency, and
 /// read-ahead within the file applies.
-pub(super) const FILE_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const FILE_BYTES_MAX: u64 = 4 << 20;
 const ASCENDING_WAITS_MIN: usize = 5;
 const SHUFFLED_WAITS_MIN: usize = 12;
 /// The most names that are listed for each slow read. Of these, at most `FILES_PER_SQUARED_WAIT` times the square of the
@@ -32,13 +32,13 @@ const MEMORY_PARTS: u64 = 64;
 /// How many files a reader may skip or repeat and still count as reading in order.
 const STRAYS_MAX: usize = 8;
 
-pub(super) struct Sibling {
-    pub(super) name: String,
-    pub(super) bytes: u64,
+pub(crate) struct Sibling {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub(crate) enum Action {
     /// List the directory. The caller must pass the result to [`Siblings::on_listed`].
     List {
         after: String,
@@ -48,10 +48,10 @@ pub(super) enum Action {
 }
 
 /// The files in a directory listing that can be prefetched, in name order.
-pub(super) struct Listed {
-    pub(super) files: Vec<Sibling>,
-    pub(super) is_complete: bool,
-    pub(super) memory_bytes: u64,
+pub(crate) struct Listed {
+    pub(crate) files: Vec<Sibling>,
+    pub(crate) is_complete: bool,
+    pub(crate) memory_bytes: u64,
 }
 
 #[derive(Default)]

@@ -14,10 +14,11 @@ mod schedule;
 mod sending;
 
 use crate::activity::REPORT_INTERVAL;
+use crate::client::AsyncClient;
 use crate::draft::{Draft, SavedDraft, SpoolHold, SpoolSpace};
-use crate::{AsyncClient, Attributes, Error, FileKey, Status};
+use crate::error::Error;
 use citius_rpc::{Deadline, race};
-use citius_wire::{Added, ClientId, ClusterId};
+use citius_wire::{Added, Attributes, ClientId, ClusterId, FileKey, Status};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use log::{Log, Record};

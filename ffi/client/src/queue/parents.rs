@@ -4,8 +4,8 @@
 //! Budget: one stat for each directory and lease, unless the queue has made the directory, and one more if it has an ACL.
 
 use super::{CommitQueue, Entry, QueuedChange, Reach, ancestors, is_refusal};
-use crate::{Attributes, Error, Status, none_if_missing};
-use citius_wire::{Acl, AclChange, AclEdit, is_at_or_below};
+use crate::error::{Error, none_if_missing};
+use citius_wire::{Acl, AclChange, AclEdit, Attributes, Status, is_at_or_below};
 use futures::future::try_join_all;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@
 
 use super::sending::is_denial;
 use super::{Entry, QueuedChange, QueuedFile};
-use crate::Error;
+use crate::error::Error;
 use citius_wire::{Failure, SUCCESS_MARKER, StuckQueue, is_at_or_below, split};
 use core::iter::successors;
 use std::collections::{BTreeMap, HashMap, HashSet};

@@ -13,10 +13,14 @@
 
 use super::schedule::Run;
 use super::{CommitQueue, Entry, QueueEvent, QueuedChange, QueuedFile, unwritable};
-use crate::cluster::wait::observing_waits;
 use crate::draft::SavedDraft;
-use crate::{AsyncWriter, Attributes, Error, FileKey, NamespacePath, Status, WriteType};
-use citius_wire::{NAME_BYTES_MAX, NameChange, Operation, conflict_name, split, stable_hash};
+use crate::error::Error;
+use crate::wait_observer::observing_waits;
+use crate::write::writer::AsyncWriter;
+use citius_wire::{
+    Attributes, FileKey, NAME_BYTES_MAX, NameChange, NamespacePath, Operation, Status, WriteType, conflict_name, split,
+    stable_hash,
+};
 use core::time::Duration;
 use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, HashSet};

@@ -8,19 +8,15 @@
 //! Cost: nothing for a plain file. Each link takes a read and a further open, also in a `stat` or a listing. A path
 //! through a link also takes a stat of each directory on the way.
 
-use super::file::AsyncFile;
-use super::version::{Version, version_changed};
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
-use crate::namespace::parse_path;
+use crate::lookup::is_link;
+use crate::paths::parse_path;
+use crate::read::file::AsyncFile;
+use crate::read::version::{Version, version_changed};
 use citius_rpc::boxed;
-use citius_wire::{EntryKind, FileInfo, LINK_BYTES_MAX, LINKS_MAX, MountId, NamespacePath, SYMLINK_MODE, Status};
+use citius_wire::{EntryKind, FileInfo, LINK_BYTES_MAX, LINKS_MAX, MountId, NamespacePath, Operation, Outcome, Status};
 use std::sync::Arc;
-
-/// Whether an entry is a symbolic link that is stored as a file.
-pub fn is_link(info: &FileInfo) -> bool {
-    info.kind == EntryKind::File && info.attributes.as_ref().is_some_and(|set| set.mode == Some(SYMLINK_MODE))
-}
 
 impl AsyncClient {
     /// Like [`AsyncClient::open`], but opens a [link](is_link) itself instead of its target.
@@ -29,6 +25,18 @@ impl AsyncClient {
     /// As [`AsyncClient::open`].
     pub async fn open_no_follow(&self, path: &str) -> Result<AsyncFile, Error> {
         Ok(AsyncFile::from_version(&self.0, self.0.open_last_name(&parse_path(path)?).await?))
+    }
+
+    /// Reads the target of a real symbolic link in a folder, or of a link that an object has in its metadata. Returns
+    /// `None` if the path is neither. See also [`AsyncFile::read_link`].
+    ///
+    /// # Errors
+    /// `Unsupported` for other under-stores, or another status that the master returns.
+    pub async fn link_target(&self, path: &str) -> Result<Option<String>, Error> {
+        match self.execute_at(path, |path| Operation::LinkTarget { path }).await? {
+            Outcome::LinkTarget(target) => Ok(target),
+            _ => Err(self.unexpected_outcome()),
+        }
     }
 }
 

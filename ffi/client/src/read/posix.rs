@@ -3,8 +3,8 @@
 use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::mapped::view::View;
-use crate::read::dispatch::{IfHung, ShardRequest, Target, Tracked, dispatch};
 use crate::read::file::AsyncFile;
+use crate::read::version::dispatch::{IfHung, ShardRequest, Target, Tracked, dispatch};
 use citius_rpc::{Channel, Fault, Usage, boxed};
 use citius_wire::{Epoch, Handle, JoinFiles, MapFile, Owner, Status};
 use rustix::fd::OwnedFd;

@@ -7,14 +7,14 @@
 //! Files are opened in batches, and each block costs one request and one reply. Memory use does not grow with the
 //! number of files.
 
+use crate::calls::retry::Retry;
 use crate::client::{AsyncClient, ClientInner};
-use crate::cluster::retry::Retry;
 use crate::error::Error;
-use crate::namespace::parse_path;
-use crate::read::dispatch::{Target, dispatch, dispatch_retrying};
+use crate::paths::parse_path;
 use crate::read::file::AsyncFile;
-use crate::read::loads::BLOCKS_IN_FLIGHT_MAX;
-use crate::read::shard_requests::load_at;
+use crate::read::residency::BLOCKS_IN_FLIGHT_MAX;
+use crate::read::version::dispatch::{Target, dispatch, dispatch_retrying};
+use crate::read::version::requests::load_at;
 use crate::read::version::{Opener, Version};
 use citius_rpc::{Deadline, boxed};
 use citius_wire::{LoadReason, Persistence, Status};

@@ -2,7 +2,7 @@
 
 use crate::client::AsyncClient;
 use crate::error::{Error, none_if_missing};
-use crate::namespace::parse_path;
+use crate::paths::parse_path;
 use citius_wire::{Attributes, NamespacePath, Permissions, SEARCH, SETGID};
 
 const READ_BY_ALL: u32 = 0o044;

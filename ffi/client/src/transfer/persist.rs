@@ -2,7 +2,7 @@
 
 use crate::client::AsyncClient;
 use crate::error::Error;
-use crate::namespace::parse_path;
+use crate::paths::parse_path;
 use citius_rpc::boxed;
 use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome, Status, is_at_or_below, is_temporary_path};
 use std::time::Duration;

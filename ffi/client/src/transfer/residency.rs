@@ -2,10 +2,10 @@
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
-use crate::namespace::parse_path;
-use crate::read::loads::load_blocks;
-use crate::read::shard_requests::ask_shards;
+use crate::paths::parse_path;
+use crate::read::residency::load_blocks;
 use crate::read::version::Version;
+use crate::read::version::requests::ask_shards;
 use citius_rpc::{Usage, boxed};
 use citius_wire::{Counters, CountersRequest, Epoch, ExitCode, Resident};
 use futures::{StreamExt as _, stream};

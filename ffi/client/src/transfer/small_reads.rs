@@ -2,7 +2,7 @@
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
-use crate::namespace::parse_path;
+use crate::paths::parse_path;
 use crate::read::file::AsyncFile;
 use crate::read::links::open_behind_links;
 use crate::read::version::{Opener, Version};

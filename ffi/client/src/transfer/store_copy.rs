@@ -3,7 +3,7 @@
 use super::copy::CopyTarget;
 use crate::client::AsyncClient;
 use crate::error::Error;
-use crate::namespace::parse_path;
+use crate::paths::parse_path;
 use crate::read::file::AsyncFile;
 use crate::read::version::Version;
 use crate::write::writer::{CreateOptions, Written};

@@ -4,10 +4,10 @@
 //! Normally each block has its own connection. Once [`OWN_CONNECTIONS_MAX`] blocks are unfinished, further blocks share
 //! connections, so that thousands of open files do not exhaust the program's descriptors or the worker's connections.
 
+use crate::calls::retry::Retry;
+use crate::calls::wait::{QUESTION_INTERVAL, lack_of_memory};
 use crate::client::ClientInner;
-use crate::cluster::retry::Retry;
 use crate::cluster::routes::Routes;
-use crate::cluster::wait::{QUESTION_INTERVAL, lack_of_memory};
 use crate::config::{ABORT_TIMEOUT, WRITE_WINDOW};
 use crate::error::Error;
 use crate::mapped::mapping::{MapError, WritableBlock};

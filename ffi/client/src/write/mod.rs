@@ -7,6 +7,5 @@ mod publisher;
 mod put;
 mod replication;
 mod reused;
-mod turns;
 mod unfinished;
 pub(crate) mod writer;

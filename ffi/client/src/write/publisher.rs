@@ -7,7 +7,7 @@
 //! ahead of the store. All requests can be repeated: a publisher that has already staged a block, or copied or
 //! published the file, confirms it again.
 
-use crate::cluster::retry::Retry;
+use crate::calls::retry::Retry;
 use crate::config::STAGES_OUTSTANDING_MAX;
 use crate::error::Error;
 use crate::write::block_writer::{FailedAttempt, Target, no_worker_for_file};

@@ -3,7 +3,7 @@
 //!
 //! Every attempt sends everything again, so the file survives a broken connection.
 
-use crate::cluster::retry::Retry;
+use crate::calls::retry::Retry;
 use crate::error::Error;
 use crate::stats::add;
 use crate::write::block_writer::{FailedAttempt, Target, no_worker_for_file, watch_memory};

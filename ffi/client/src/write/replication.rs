@@ -1,6 +1,6 @@
 //! Chooses the workers that get each block of a file, and has them commit to an `async-through` file.
 
-use crate::cluster::retry::Retry;
+use crate::calls::retry::Retry;
 use crate::cluster::routes::Routes;
 use crate::error::Error;
 use crate::write::block_writer::{Target, no_worker_for_file};

@@ -4,8 +4,6 @@
 //! Therefore the amount fetched beyond the request is proportional to the amount read: the rest of a block is fetched
 //! once a quarter of it was read, or an eighth in order, and only if the planner has the credit for it.
 
-use citius_wire::units::wastes_pages;
-
 /// Mapping a block pays off once this many bytes are read in one call or in sequence.
 pub(crate) const MAP_BYTES_MIN: u64 = 256 << 10;
 /// Mapping a block pays off after this many reads of it.
@@ -16,16 +14,6 @@ const COMPLETE_DIVISOR: u64 = 4;
 /// long. That is sooner than for other reads, because a series of small requests uses little of the under-store's
 /// bandwidth.
 const SEQUENTIAL_COMPLETE_DIVISOR: u64 = 8;
-
-/// The number of reads after which a small file is worth mapping. It is high because small files share memory pages on
-/// the worker, and a mapped file needs pages of its own.
-const SMALL_FILE_READS_MIN: u32 = 256;
-
-/// Whether mapping a small, rarely read file would waste worker memory. Such files are packed together into 2 MiB
-/// pages, and a file must move to pages of its own to be mapped.
-pub(crate) fn wastes_memory(first_block_bytes: u32, reads: u32) -> bool {
-    wastes_pages(first_block_bytes as usize) && reads < SMALL_FILE_READS_MIN
-}
 
 /// The facts that decide how one block is read.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,10 +1,10 @@
-//! Read-ahead within a file, shared by all client APIs. The client does the predicting, because a worker's shard sees
-//! only the reads of its own blocks.
+//! Read-ahead, shared by all client APIs. The client does the predicting, because a worker's shard sees only the reads of
+//! its own blocks.
 //!
-//! - `planner` decides which bytes to fetch ahead, within the file's `credit` and its part of the memory (`shares`). They do
-//!   no I/O.
+//! - `planner` decides which bytes of a file to fetch ahead, within its `credit` and its share of the memory. They do no
+//!   I/O.
 //! - `method` decides whether a reader on the worker's host should wait for the whole block and map it. It does no I/O.
-//! - `map_queue` maps upcoming blocks in the background.
+//! - `other_files` fetches the small files that are likely to be read next.
 //!
 //! Read-ahead ignores errors. They show up when the bytes are read.
 //!
@@ -12,28 +12,24 @@
 //! one lock. A long sequential scan sends one prefetch request per 16 MiB.
 
 mod credit;
-pub(crate) mod map_queue;
 pub(crate) mod method;
+mod other_files;
 pub(crate) mod planner;
-pub(crate) mod shares;
 
 use crate::mapped::mapping::Touch;
-use crate::read::dispatch::{ShardRequest, Tracked, dispatch};
 use crate::read::file::{AsyncFile, FileState};
-use crate::read::shard_requests::{load_at_owner, read_ahead};
 use crate::read::version::Version;
+use crate::read::version::dispatch::{ShardRequest, Tracked, dispatch};
+use crate::read::version::requests::{load_at_owner, read_ahead};
 use citius_wire::{LoadReason, Persistence, ReadType};
 use core::ops::Range;
 use core::sync::atomic::Ordering;
 use method::BlockRead;
 use planner::{Conditions, Outlook, Plan, STEP_BYTES_MIN};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The read-ahead of all files of a client is limited to the workers' memory divided by this number.
 const MEMORY_PARTS: u64 = 4;
-/// A wait of at least this long shows a slow under-store, where fetching ahead pays off.
-pub(crate) const SLOW_READ_MIN: Duration = Duration::from_millis(4);
 
 impl AsyncFile {
     /// Asks the workers to prefetch a byte range in the background, unless the read type is `no-cache` or the file
@@ -87,7 +83,7 @@ impl FileState {
             file_bytes: version.info.length,
             block_bytes: version.info.block_bytes.into(),
             blocks_ahead: self.client.config.readahead_blocks.into(),
-            memory_bytes: self.client.memory_bytes() / MEMORY_PARTS,
+            memory_bytes: self.client.rings.memory_bytes() / MEMORY_PARTS,
             is_behind_kernel: self.client.config.is_posix_mount(),
             may_prefetch: version.may_prefetch,
             has_waited: false,

@@ -1,21 +1,25 @@
 //! The calls of a client that begin a write: creates, and whole files.
 
 use super::{AsyncWriter, CreateOptions, Written};
+use crate::calls::retry::Retry;
+use crate::calls::turns::TURN_BACKOFF;
 use crate::client::AsyncClient;
-use crate::cluster::retry::Retry;
 use crate::error::Error;
-use crate::namespace::parse_path;
+use crate::paths::parse_path;
 use crate::write::early_parts::EarlyParts;
 use crate::write::publisher::Publisher;
 use crate::write::reused::Reused;
 use crate::write::unfinished::{self, Unfinished};
 use citius_rpc::boxed;
 use citius_wire::units::is_block_bytes;
-use citius_wire::{Claim, Claiming, NamespacePath, Operation, Outcome, Status, WriteTerms, WriteType};
+use citius_wire::{Claim, Claiming, NamespacePath, Operation, Outcome, Persistence, Status, WriteTerms, WriteType};
 use std::time::Duration;
 
 /// How often a create is repeated if its write is aborted before the writer exists.
 const CREATE_REPEATS_MAX: u32 = 3;
+/// If new versions of a file keep cancelling its upload, the next write pauses so that one upload can finish. This is
+/// the longest pause.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AsyncClient {
     /// Creates a file for writing. Waits until the master answers, for at most
@@ -82,6 +86,20 @@ impl AsyncClient {
             }
             self.give_way_to_upload(writer).await;
         }
+    }
+
+    /// Aborts a new writer, and waits until the previous version of its file has been uploaded to the under-store. Each
+    /// new version cancels the upload of the previous one, so a file that is rewritten constantly would otherwise never
+    /// be uploaded. A timeout is not an error.
+    #[boxed]
+    async fn give_way_to_upload(&self, writer: AsyncWriter) {
+        let path = writer.path().clone();
+        let mut backoff = TURN_BACKOFF;
+        let deadline = self.0.deadline_after(UPLOAD_TIMEOUT.min(self.config().timeout / 2));
+        writer.abort().await;
+        while self.stat(path.as_str()).await.is_ok_and(|info| info.persistence == Persistence::Pending)
+            && backoff.pause(deadline).await
+        {}
     }
 
     #[boxed]

@@ -7,10 +7,15 @@
 //! A cached listing answers stats, also of missing names. Where a program keeps asking the master, the cache has the
 //! directory listed and its files opened ahead. Each such name costs one *credit*, which calls to the master and useful
 //! answers earn. So the waste is at most one fill of the cache, and then a few names for each call.
+//!
+//! `watches` passes recalls on to caches outside the client, and `stale_versions` notes what workers have found outdated.
 
-use super::watch::{Lease, Watches};
+pub(crate) mod stale_versions;
+pub(crate) mod watches;
+
 use crate::error::Error;
 use crate::freshness::Need;
+use crate::metadata::watches::{Lease, Watches};
 use citius_wire::{
     EntryKind, FileInfo, LINK_BYTES_MAX, LeaseGrant, ListPage, NamespacePath, Opened, Persistence, Properties,
     RECALL_POLL_INTERVAL, RecallPoll, Recalls, SESSION_TERM, SESSION_TIMEOUT, SessionId, Status,
@@ -32,7 +37,7 @@ const CREDIT_PER_USE: usize = 4;
 /// The most files that one batch opens ahead.
 const OPENS_AHEAD_MAX: usize = 1024;
 /// The most entries of a listing that is cached.
-pub(super) const LISTED_NAMES_MAX: usize = 10_000;
+pub(crate) const LISTED_NAMES_MAX: usize = 10_000;
 /// Listings leave out some names with this prefix, and empty files with this suffix.
 const RESERVED_PREFIX: &str = ".citius-";
 const MARKER_SUFFIX: &str = "_$folder$";
@@ -58,7 +63,7 @@ pub(crate) enum Answer {
 
 /// The metadata to fetch besides the answer that a program waits for.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Ahead {
+pub(crate) enum Ahead {
     /// The listing of the directory, which may have that answer.
     Listing,
     /// These files of the directory, if there are any.
@@ -89,7 +94,7 @@ pub(crate) struct MetadataCache {
     /// The total number of cached directories, answers and listed names.
     size: usize,
     size_max: usize,
-    pub(super) watches: Watches,
+    pub(crate) watches: Watches,
     /// Incremented when cached answers are invalidated, so that replies to earlier requests are not cached.
     generation: u64,
     session: Option<Session>,
@@ -131,11 +136,11 @@ struct Directory {
 
 /// The times that limit the use of a cached answer.
 #[derive(Clone, Copy)]
-pub(super) struct Term {
+pub(crate) struct Term {
     /// The end of its lease.
-    pub(super) until: Instant,
+    pub(crate) until: Instant,
     /// The store was asked at this time or later. `None` if a user has set a sync interval, which the lease then keeps.
-    pub(super) fetched: Option<Instant>,
+    pub(crate) fetched: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -300,7 +305,7 @@ impl MetadataCache {
     }
 
     /// Counts a stat or an open that has to go to the master, and decides what to fetch with it.
-    pub(super) fn plan_ahead(&mut self, query: Query, path: &NamespacePath, need: Need) -> Ahead {
+    pub(crate) fn plan_ahead(&mut self, query: Query, path: &NamespacePath, need: Need) -> Ahead {
         self.earn(CREDIT_PER_CALL);
         let (parent, name) = key(query, path);
         let nothing = Ahead::Opens(Vec::new());
@@ -383,7 +388,7 @@ impl MetadataCache {
     }
 
     /// Keeps the files of a listing from answering stats, until they have been opened ahead.
-    pub(super) fn doubt_listed_files(&mut self, path: &NamespacePath) {
+    pub(crate) fn doubt_listed_files(&mut self, path: &NamespacePath) {
         for known in self.directories.get_mut(path.as_str()).into_iter().flat_map(|known| known.names.values_mut()) {
             if known.source == Source::Listed && known.info().is_some_and(|info| info.kind == EntryKind::File) {
                 known.source = Source::Doubted;
@@ -393,7 +398,7 @@ impl MetadataCache {
 
     /// Caches a file that was opened ahead, if it is the version that the listing of its directory has. That listing's
     /// lease then covers it too.
-    pub(super) fn record_ahead(&mut self, path: &NamespacePath, ticket: Ticket, opened: Opened) {
+    pub(crate) fn record_ahead(&mut self, path: &NamespacePath, ticket: Ticket, opened: Opened) {
         let (directory, name) = key(Query::Open, path);
         if let Some(directory) = self.directories.get_mut(directory).filter(|_| ticket.generation == self.generation)
             && let Some(Listed { term, .. }) = directory.listed
@@ -415,7 +420,7 @@ impl MetadataCache {
     }
 
     /// The place for the headers of an object, while its open is cached.
-    pub(super) fn headers(
+    pub(crate) fn headers(
         &mut self,
         path: &NamespacePath,
         info: &FileInfo,
@@ -429,26 +434,26 @@ impl MetadataCache {
 
     /// Returns a lease that lets an external cache, such as the kernel's, keep `info`. Returns `None` unless this cache
     /// has the same metadata for the path.
-    pub(super) fn watch_entry(&mut self, path: &NamespacePath, info: &FileInfo, now: Instant) -> Option<Lease> {
+    pub(crate) fn watch_entry(&mut self, path: &NamespacePath, info: &FileInfo, now: Instant) -> Option<Lease> {
         let (directory, name) = key(Query::Stat, path);
         let known = self.directories.get(directory)?.names.get(name)?;
         (known.info() == Some(info)).then(|| self.watches.add(directory, known.term, now))
     }
 
     /// Returns a lease that lets another cache keep the listing that this one has.
-    pub(super) fn watch_listing(&mut self, path: &NamespacePath, now: Instant) -> Option<Lease> {
+    pub(crate) fn watch_listing(&mut self, path: &NamespacePath, now: Instant) -> Option<Lease> {
         Some(self.watches.add(path.as_str(), self.directories.get(path.as_str())?.listed?.term, now))
     }
 
     /// Takes the lease that [`Self::watch_directory`] has left for the next listing, if it is still good.
-    pub(super) fn take_unused_lease(&mut self, path: &NamespacePath, need: Need) -> Option<(Ticket, LeaseGrant)> {
+    pub(crate) fn take_unused_lease(&mut self, path: &NamespacePath, need: Need) -> Option<(Ticket, LeaseGrant)> {
         let lease = self.directories.get_mut(path.as_str())?.unused_lease.take();
         lease.filter(|(ticket, _)| ticket.generation == self.generation && need.now < ticket.asked_at + SESSION_TERM)
     }
 
     /// Turns the master's grant into a lease that lets another cache, such as the kernel's, keep a directory. Returns
     /// `None` if anything was invalidated since the request began, because the grant may already have been recalled.
-    pub(super) fn watch_directory(&mut self, path: &NamespacePath, ticket: Ticket, grant: LeaseGrant) -> Option<Lease> {
+    pub(crate) fn watch_directory(&mut self, path: &NamespacePath, ticket: Ticket, grant: LeaseGrant) -> Option<Lease> {
         (ticket.generation == self.generation).then(|| {
             self.enter_session(grant.session, ticket.asked_at);
             self.change(path.as_str(), 0, |directory| {
@@ -460,11 +465,11 @@ impl MetadataCache {
 
     /// Marks the cache as polling for recalls, because an external cache such as the kernel's now holds a lease.
     /// Returns true if it was not polling yet, in which case the caller must start the polling task.
-    pub(super) fn start_watching(&mut self) -> bool {
+    pub(crate) fn start_watching(&mut self) -> bool {
         !core::mem::replace(&mut self.is_polling, true)
     }
 
-    pub(super) fn is_live(&self, now: Instant) -> bool {
+    pub(crate) fn is_live(&self, now: Instant) -> bool {
         self.session.as_ref().is_some_and(|session| now < session.live_until)
     }
 

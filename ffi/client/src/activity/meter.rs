@@ -1,18 +1,14 @@
 //! Counts the traffic of an interface, such as S3 or a mount, and reports it to the leader.
 
-use crate::activity::REPORT_INTERVAL;
 use crate::activity::counts::CallLatencies;
-use crate::client::AsyncClient;
-use crate::draft::SpoolSpace;
 use crate::mapped::mapping::Touch;
 use crate::mapped::view::ReadBytes;
 use citius_wire::{CallKind, Interface, InterfaceTraffic, Usage};
 use core::time::Duration;
 use parking_lot::Mutex;
-use std::sync::Arc;
 
 /// The traffic of one server since its last report.
-pub struct TrafficMeter(Mutex<InterfaceTraffic>, CallLatencies);
+pub struct TrafficMeter(pub(crate) Mutex<InterfaceTraffic>, CallLatencies);
 
 impl TrafficMeter {
     /// Creates a meter. If `url` is given, reports advertise it as the server's address. Such reports require the
@@ -67,20 +63,6 @@ impl TrafficMeter {
     /// Records, for the next report, how many bytes of unverified request bodies each user has buffered.
     pub fn note_buffers(&self, size: u64, usage: &Usage) {
         self.0.lock().buffers = Some((size, usage.users().collect()));
-    }
-
-    /// Records, for the next report, who uses the most of a FUSE mount's spool (its disk space for unpublished writes).
-    pub fn note_spool(&self, spool: &SpoolSpace) {
-        self.0.lock().spool = spool.largest_uses();
-    }
-
-    /// Has a poll of the client's session take the counts every second, and never returns. Calls `prepare` before each.
-    pub async fn keep_reporting(self: &Arc<Self>, client: &AsyncClient, prepare: impl Fn()) {
-        loop {
-            client.config().runtime.sleep(REPORT_INTERVAL).await;
-            prepare();
-            client.0.session.report_traffic(Arc::clone(self));
-        }
     }
 
     /// Resets the counts, and returns them unless there is nothing to tell.

@@ -7,7 +7,6 @@
 //!                     Owner ◀──fails── Substitute ◀──hangs── Owner or OwnerAfterAll
 //! ```
 
-use crate::read::dispatch::Target;
 use citius_wire::{ReadMode, WorkerId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,13 +22,6 @@ pub(crate) enum Route {
 }
 
 impl Route {
-    pub(crate) fn target(self, index: u32) -> Target {
-        match self {
-            Self::OwnHost(worker) | Self::Holder(worker) | Self::Substitute(worker) => Target::Copy(worker, index),
-            Self::Owner | Self::OwnerAfterAll => Target::Block(index),
-        }
-    }
-
     /// Adapts the caller's read mode to the worker that this route leads to.
     pub(crate) fn mode(self, mode: ReadMode) -> ReadMode {
         match (self, mode) {

@@ -8,12 +8,11 @@
 //!
 //! The pipelines of one call run at the same time, in the future of that call.
 
+use crate::calls::retry::{Retry, is_retryable};
 use crate::client::ClientInner;
-use crate::cluster::retry::{Retry, is_retryable};
 use crate::cluster::routes::Routes;
-use crate::config::{MEMBERSHIP_CHECK_INTERVAL, PIPELINE_MAX};
+use crate::config::{MEMBERSHIP_CHECK_INTERVAL, PIPELINE_MAX, SLOW_READ_MIN};
 use crate::error::Error;
-use crate::read::ahead::SLOW_READ_MIN;
 use crate::read::version::{ReadAccess, Version};
 use crate::stats::add;
 use citius_rpc::{Channel, Checkout, Deadline, Fault, Peer, Usage, race, yield_now};

@@ -3,9 +3,9 @@
 use crate::client::ClientInner;
 use crate::cluster::routes::Routes;
 use crate::error::Error;
-use crate::read::dispatch::{IfHung, ShardRequest, Target, Tracked, dispatch};
-use crate::read::route::Route;
 use crate::read::version::Version;
+use crate::read::version::dispatch::{IfHung, ShardRequest, Target, Tracked, dispatch};
+use crate::read::version::route::Route;
 use crate::stats::{Stats, add};
 use citius_rpc::{Channel, Deadline, Fault};
 use citius_wire::units::SECTOR_BYTES;
@@ -80,7 +80,12 @@ impl ShardRequest for ReadRequest<'_> {
     }
 
     fn target(&self) -> Target {
-        self.route().target(self.index)
+        match self.route() {
+            Route::OwnHost(worker) | Route::Holder(worker) | Route::Substitute(worker) => {
+                Target::Copy(worker, self.index)
+            }
+            Route::Owner | Route::OwnerAfterAll => Target::Block(self.index),
+        }
     }
 
     fn redirect(&mut self, routes: &Routes, version: &Version, holder: WorkerId) -> bool {

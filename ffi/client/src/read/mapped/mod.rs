@@ -1,23 +1,29 @@
 //! Reads of an open file through mapped memory. A block is mapped once, when [`crate::read::ahead::method`] chooses to
-//! or a view needs it.
+//! or a view needs it. `file_map` maps all blocks of a file side by side, and `recall` gives blocks back to their worker.
 
+mod file_map;
+mod recall;
+
+use crate::calls::retry::Retry;
 use crate::client::ClientInner;
-use crate::cluster::retry::Retry;
 use crate::error::Error;
 use crate::mapped::blocks::Slot;
 use crate::mapped::mapping::{MapError, MappedBlock};
+use crate::mapped::queue::MapsAhead;
 use crate::mapped::view::View;
 use crate::read::ahead::method::{BlockRead, MAP_BYTES_MIN, ReadMethod};
 use crate::read::ahead::planner::Outlook;
-use crate::read::dispatch::{Target, Tracked, dispatch};
-use crate::read::file::{BlockSpan, FileState};
-use crate::read::shard_requests::{MapRequest, ReadRequest};
+use crate::read::file::{AsyncFile, FileState};
 use crate::read::version::Version;
+use crate::read::version::dispatch::{Target, Tracked, dispatch};
+use crate::read::version::requests::{MapRequest, ReadRequest};
 use crate::stats::add;
 use citius_rpc::{Deadline, Fault, Server, boxed, note_store_wait, waiting_for};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{MapMode, Mapped, ReadMode, ReadType, Status};
 use core::fmt;
+use core::pin::pin;
+use futures::future::BoxFuture;
 use rustix::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +61,15 @@ impl TimeBudget {
     }
 }
 
+/// The part of a read that falls into one block.
+pub(crate) struct BlockSpan<'a> {
+    pub(crate) index: u32,
+    /// Offset in the file, in bytes.
+    pub(crate) offset: u64,
+    pub(crate) buffer: &'a mut [u8],
+    pub(crate) sequence_bytes: u64,
+}
+
 /// The result of reading from mapped memory.
 pub(crate) enum MappedRead {
     /// All bytes were read.
@@ -63,6 +78,43 @@ pub(crate) enum MappedRead {
     Corrupt,
     /// The block is not mapped; read through the socket.
     Unmapped,
+}
+
+impl AsyncFile {
+    /// Maps bytes of the file without copying them, starting at `offset`. The view has up to `length` bytes, and ends
+    /// at the latest where the block or the file ends.
+    ///
+    /// Waits until the worker holds the whole block, for at most
+    /// [`Config::transfer_timeout`](crate::Config::transfer_timeout).
+    ///
+    /// # Errors
+    /// `Unsupported` if no worker of this host owns the block or can copy it, or mapping is turned off; otherwise as
+    /// [`AsyncFile::read_at`].
+    pub async fn view(&self, offset: u64, length: usize) -> Result<View, Error> {
+        let deadline = self.0.client.transfer_deadline();
+        let view = |version| self.0.view(version, offset, length, deadline);
+        let view = pin!(self.0.with_version(deadline, view, |view| !view.is_empty()));
+        self.0.counted(view, |view| view.as_ref().ok().map(|view| view.len())).await
+    }
+
+    /// Like [`AsyncFile::view`], but returns `None` if mapping would not pay off, or if the worker has no room for the
+    /// block. The caller should then fall back to a read.
+    ///
+    /// The rule is the same as for ordinary reads. The worker must be local, the read type must allow caching, and the
+    /// range must not be small. Also, the block must be cached already, or much of it must be needed.
+    ///
+    /// If `length` reaches into later blocks, they are mapped ahead.
+    ///
+    /// # Errors
+    /// As [`AsyncFile::read_at`].
+    pub async fn view_if_worthwhile(&self, offset: u64, length: usize) -> Result<Option<View>, Error> {
+        let deadline = self.0.client.transfer_deadline();
+        let view = |version| self.0.view_if_worthwhile(version, offset, length, deadline);
+        let began = self.0.client.config.runtime.now();
+        let view = pin!(self.0.with_version(deadline, view, Option::is_some));
+        let view = self.0.counted(view, |view| Some(view.as_ref().ok()?.as_ref()?.len())).await?;
+        Ok(view.inspect(|view| self.0.record_read(view.len(), began)))
+    }
 }
 
 impl FileState {
@@ -158,8 +210,8 @@ impl FileState {
         mapped.map(Some)
     }
 
-    /// See [`crate::File::view`].
-    pub(crate) async fn view(
+    /// See [`AsyncFile::view`].
+    async fn view(
         self: &Arc<Self>,
         version: &Version,
         offset: u64,
@@ -213,8 +265,8 @@ impl FileState {
         }
     }
 
-    /// See [`crate::AsyncFile::view_if_worthwhile`].
-    pub(crate) async fn view_if_worthwhile(
+    /// See [`AsyncFile::view_if_worthwhile`].
+    async fn view_if_worthwhile(
         self: &Arc<Self>,
         version: &Version,
         offset: u64,
@@ -250,7 +302,7 @@ impl FileState {
         }
     }
 
-    /// See [`crate::AsyncFile::view_if_cached`].
+    /// See [`AsyncFile::view_if_cached`].
     #[boxed]
     pub(crate) async fn map_if_cached(&self, version: &Version, offset: u64, length: u64) -> Option<Arc<MappedBlock>> {
         let index = version.block_index(offset);
@@ -268,7 +320,7 @@ impl FileState {
 
     /// Has the worker fetch a corrupt sector again, so that its block is intact when it is mapped next.
     #[boxed]
-    pub(crate) async fn refetch(&self, version: &Version, at: u64, deadline: Deadline) -> Result<(), Error> {
+    async fn refetch(&self, version: &Version, at: u64, deadline: Deadline) -> Result<(), Error> {
         debug_assert!(at.is_multiple_of(SECTOR_BYTES as u64));
         let mut sector = [0; SECTOR_BYTES];
         let length = (version.block_end(at) - at).min(SECTOR_BYTES as u64) as usize;
@@ -302,7 +354,7 @@ impl FileState {
             return Err(error.clone());
         }
         *last_failure = None;
-        let request = core::pin::pin!(self.request_map(version, index, slot, MapMode::Complete, deadline));
+        let request = pin!(self.request_map(version, index, slot, MapMode::Complete, deadline));
         let (mapped, spent) = self.client.timed(request).await;
         slot.was_fetched.set(spent.waits.store_us > 0);
         explain_wait();
@@ -367,7 +419,7 @@ impl FileState {
     }
 
     /// For callers that cannot do without a mapping.
-    pub(super) async fn retry_while_busy<T, Attempt: Future<Output = Result<T, Error>>>(
+    async fn retry_while_busy<T, Attempt: Future<Output = Result<T, Error>>>(
         &self,
         deadline: Deadline,
         attempt: impl Fn() -> Attempt,
@@ -383,7 +435,7 @@ impl FileState {
 
     /// Asks a worker for the memory of a block, which has the length that the file's metadata says.
     #[boxed]
-    pub(crate) async fn request_memory(
+    async fn request_memory(
         &self,
         version: &Version,
         request: MapRequest,
@@ -399,21 +451,6 @@ impl FileState {
         Ok(memory)
     }
 
-    /// Maps a block ahead of its reader, in the background. Errors are ignored, since the reader will meet them.
-    pub(crate) async fn map_ahead(&self, index: u32) {
-        let deadline = self.client.transfer_deadline();
-        let version = self.current();
-        let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else { return };
-        // If the lock is held, another call is mapping the block already.
-        if slot.is_unmappable.get() || slot.try_read().is_some() || slot.map_lock.try_lock().is_none() {
-            return;
-        }
-        let is_local = self.is_local(version, index, deadline).await.unwrap_or(false);
-        if is_local && self.map_block(version, index, slot, deadline).await.is_ok() {
-            add(&self.client.stats.readaheads, 1);
-        }
-    }
-
     /// Whether reads may map blocks, which caches them.
     fn may_map(&self, version: &Version) -> bool {
         self.client.config.map && version.read_type != ReadType::NoCache
@@ -426,8 +463,26 @@ impl FileState {
     }
 }
 
+impl MapsAhead for FileState {
+    fn map_ahead(&self, index: u32) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let deadline = self.client.transfer_deadline();
+            let version = self.current();
+            let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else { return };
+            // If the lock is held, another call is mapping the block already.
+            if slot.is_unmappable.get() || slot.try_read().is_some() || slot.map_lock.try_lock().is_none() {
+                return;
+            }
+            let is_local = self.is_local(version, index, deadline).await.unwrap_or(false);
+            if is_local && self.map_block(version, index, slot, deadline).await.is_ok() {
+                add(&self.client.stats.readaheads, 1);
+            }
+        })
+    }
+}
+
 /// The error if `what` cannot be mapped.
-pub(crate) fn map_error(error: MapError, what: impl fmt::Display) -> Error {
+fn map_error(error: MapError, what: impl fmt::Display) -> Error {
     match error {
         MapError::Kernel(error) => Error::new(
             Status::Unsupported,

@@ -1,15 +1,15 @@
 //! Sends requests to the master with retries, and fetches the hash rings that map blocks to workers.
 
-use crate::client::ClientInner;
-use crate::cluster::retry::Retry;
+use crate::calls::retry::Retry;
+use crate::calls::wait::{Awaited, MasterWait};
+use crate::client::{AsyncClient, ClientInner};
 use crate::cluster::routes::Routes;
-use crate::cluster::wait::{Awaited, MasterWait};
 use crate::config::MEMBERSHIP_CHECK_INTERVAL;
 use crate::error::Error;
 use crate::freshness::Need;
-use crate::namespace::{parse_path, path_of};
+use crate::paths::{parse_path, path_of};
 use citius_rpc::{Deadline, Fault, SharedCall, Usage, boxed, race};
-use citius_wire::{Batch, BatchReply, Epoch, Failure, Operation, Outcome, Owner, Ring, Serial, Status};
+use citius_wire::{Batch, BatchReply, Epoch, Failure, NamespacePath, Operation, Outcome, Owner, Ring, Serial, Status};
 use core::pin::pin;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -224,6 +224,39 @@ impl ClientInner {
     }
 }
 
+impl AsyncClient {
+    pub(crate) async fn execute(&self, operation: Operation, path: &NamespacePath) -> Result<Outcome, Error> {
+        self.0.execute(operation, self.0.deadline()).await.map_err(|error| error.with_path(path))
+    }
+
+    /// Executes an operation on `path`, which `operation` gets in its normal form. Errors name the path.
+    pub(crate) async fn execute_at(
+        &self,
+        path: &str,
+        operation: impl FnOnce(String) -> Operation,
+    ) -> Result<Outcome, Error> {
+        let path = parse_path(path)?;
+        self.execute(operation(path.to_string()), &path).await
+    }
+
+    /// As [`Self::execute_at`], for an operation that returns nothing.
+    pub(crate) async fn change_at(&self, path: &str, operation: impl FnOnce(String) -> Operation) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        self.execute_expecting_done(operation(path.to_string()), &path).await
+    }
+
+    pub(crate) async fn execute_expecting_done(&self, operation: Operation, path: &NamespacePath) -> Result<(), Error> {
+        match self.execute(operation, path).await? {
+            Outcome::Done => Ok(()),
+            _ => Err(self.unexpected_outcome()),
+        }
+    }
+
+    pub(crate) fn unexpected_outcome(&self) -> Error {
+        self.0.protocol_error("its reply does not fit the operation")
+    }
+}
+
 /// A batch for which the master has returned no results.
 pub(crate) struct FailedCall {
     pub(crate) error: Error,
@@ -239,14 +272,5 @@ impl FailedCall {
             return error.with_remark("an attempt got no reply, so the change may still take effect");
         }
         error
-    }
-}
-
-/// Converts the failure of an operation to an error that names the operation's path.
-pub(crate) fn error_at(failure: Failure, path: Option<&str>) -> Error {
-    let error = Error::from(failure);
-    match path {
-        Some(path) => error.with_path(path),
-        None => error,
     }
 }

@@ -1,4 +1,11 @@
 //! One version of an open file: its metadata, the capability to read it, and its mapped blocks.
+//!
+//! `requests` are the messages about its blocks, `dispatch` sends them to the shards, and `route` is the order in which a
+//! read tries workers.
+
+pub(crate) mod dispatch;
+pub(crate) mod requests;
+mod route;
 
 use crate::activity::counts::DirectoryKey;
 use crate::client::ClientInner;
@@ -6,14 +13,13 @@ use crate::cluster::routes::Routes;
 use crate::cluster::session::KeptClaim;
 use crate::error::Error;
 use crate::freshness::{Need, Subject};
+use crate::lookup::is_link;
 use crate::mapped::blocks::SlotTable;
-use crate::namespace::cache::Query;
-use crate::read::ahead::method::wastes_memory;
-use crate::read::links::is_link;
-use crate::read::route::Route;
+use crate::metadata::Query;
+use crate::read::version::route::Route;
 use crate::stats::add;
 use citius_rpc::{Deadline, boxed};
-use citius_wire::units::{block_count, block_length, is_block_bytes, is_packed};
+use citius_wire::units::{block_count, block_length, is_block_bytes, is_packed, wastes_pages};
 use citius_wire::{
     Claim, EntryKind, Epoch, FileInfo, FileKey, HoldId, NEW_HOLD_TIMEOUT, NamespacePath, OpenVersion, Opened,
     Operation, Outcome, Owner, Persistence, Place, Properties, ReadType, Status, WorkerId, split, stable_hash,
@@ -22,6 +28,10 @@ use core::sync::atomic::{AtomicBool, AtomicU64};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+
+/// The number of reads after which a small file is worth mapping. It is high because small files share memory pages on
+/// the worker, and a mapped file needs pages of its own.
+const SMALL_FILE_READS_MIN: u32 = 256;
 
 /// The state for reading one version of a file, with a link to the next version if the handle has switched to one.
 pub(crate) struct Version {
@@ -54,7 +64,7 @@ pub(crate) struct Version {
     pub(crate) replacement: OnceLock<Box<Version>>,
     /// Remembers where to send later reads of a block, by block index. A block gets an entry when its owner redirects a
     /// read, or when a worker with an extra copy fails to answer.
-    pub(crate) redirections: Mutex<BTreeMap<u32, Route>>,
+    redirections: Mutex<BTreeMap<u32, Route>>,
     place: Place,
     access: Mutex<ReadAccess>,
 }
@@ -194,8 +204,9 @@ impl Version {
     /// file is rarely read. Packed files of scratch (cache-only) directories are never moved, because there are too
     /// many.
     pub(crate) fn should_stay_packed(&self, reads: u32) -> bool {
-        let first_block_bytes = self.block_length(0);
-        wastes_memory(first_block_bytes, reads) || self.hold.is_some() && is_packed(first_block_bytes as usize)
+        let first_block_bytes = self.block_length(0) as usize;
+        wastes_pages(first_block_bytes) && reads < SMALL_FILE_READS_MIN
+            || self.hold.is_some() && is_packed(first_block_bytes)
     }
 
     pub(crate) fn block_length(&self, index: u32) -> u32 {

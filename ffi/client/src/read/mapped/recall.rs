@@ -6,8 +6,7 @@
 use crate::client::ClientInner;
 use citius_rpc::{Deadline, Fault, Peer};
 use citius_wire::Recall;
-use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -16,15 +15,11 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 /// Otherwise: a recalled block may have been mapped again, or the client dropped.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The sockets of the workers that a task listens to.
-#[derive(Default)]
-pub(crate) struct RecallListeners(Mutex<HashSet<String>>);
-
 impl ClientInner {
     /// Makes sure that a task listens to the worker of `peer`. Call it after mapping one of its blocks.
-    pub(crate) fn listen_for_recalls(self: &Arc<Self>, peer: Arc<Peer>) {
+    pub(super) fn listen_for_recalls(self: &Arc<Self>, peer: Arc<Peer>) {
         let name = peer.name().to_owned();
-        if !self.recall_listeners.0.lock().insert(name.clone()) {
+        if !self.recall_listeners.lock().insert(name.clone()) {
             return;
         }
         let client = Arc::downgrade(self);
@@ -32,14 +27,14 @@ impl ClientInner {
         let run = async move {
             let ended = listen(&client, &peer, deadline).await;
             let Some(client) = client.upgrade() else { return };
-            client.recall_listeners.0.lock().remove(peer.name());
+            client.recall_listeners.lock().remove(peer.name());
             if matches!(ended, Err(Fault::Broken(_))) {
                 // The worker has ended, and nobody would recall its blocks any more.
                 client.blocks.unmap_idle(&client.stats);
             }
         };
         if self.config.runtime.spawn(Box::pin(run)).is_err() {
-            self.recall_listeners.0.lock().remove(&name);
+            self.recall_listeners.lock().remove(&name);
         }
     }
 }

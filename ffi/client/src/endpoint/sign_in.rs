@@ -5,7 +5,6 @@
 //!  socket of a worker ── the worker sees the uid, and vouches for it ──────▶ leader
 //! ```
 
-use crate::client::{AsyncClient, ClientInner};
 use crate::config::Config;
 use crate::endpoint::{Endpoint, read_text};
 use crate::error::Error;
@@ -17,14 +16,13 @@ use core::future::poll_fn;
 use core::time::Duration;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Weak;
 use std::time::Instant;
 
 /// A client signs in again after `1 / RENEWAL_FRACTION` of its token's lifetime, which leaves time for retries.
 const RENEWAL_FRACTION: u32 = 4;
 /// How often to check whether a renewal is due. One long timer would not do, because timers stop while a machine is
 /// suspended.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How a user without a Citius token proves their identity.
@@ -132,27 +130,12 @@ impl Endpoint {
     }
 }
 
-/// Renews a client's token in the background until the client is dropped.
-#[boxed]
-pub(crate) async fn keep_signed_in(client: Weak<ClientInner>, config: Config) {
-    loop {
-        config.runtime.sleep(CHECK_INTERVAL).await;
-        let Some(mut endpoint) = client.upgrade().map(|inner| AsyncClient(inner).endpoint()) else { return };
-        endpoint.renew(&config).await;
-        let Some(client) = client.upgrade() else { return };
-        if !endpoint.token.matches(&client.dialer.token()) {
-            client.masters.replace_token(endpoint.token).await;
-        }
-        *client.renewal.lock() = endpoint.renewal;
-    }
-}
-
 /// Sends a sign-in request to each master in turn, and repeats the round while they are electing a leader.
 #[boxed]
 async fn ask_leader(dialer: &Dialer, masters: &str, request: &SignIn, timeout: Duration) -> Result<SignedIn, Error> {
     let mut known = KnownMasters::new(masters);
     let deadline = Deadline::on(dialer.runtime, timeout);
-    let mut backoff = Backoff::new(Duration::from_millis(50), CHECK_INTERVAL);
+    let mut backoff = Backoff::new(Duration::from_millis(50), RENEWAL_CHECK_INTERVAL);
     loop {
         let mut tried = Vec::new();
         let mut errors = Vec::new();

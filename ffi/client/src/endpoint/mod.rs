@@ -1,7 +1,11 @@
-//! The master's address and the token to authenticate with.
+//! The master's address and the token to authenticate with. `sign_in` gets a token for an identity, and `masters_file`
+//! remembers the masters that a client has learnt of.
 
-use crate::cluster::masters_file::MastersFile;
-use crate::cluster::sign_in::{Identity, Renewal};
+mod masters_file;
+pub(crate) mod sign_in;
+
+use crate::endpoint::masters_file::MastersFile;
+use crate::endpoint::sign_in::{Identity, Renewal};
 use crate::error::Error;
 use citius_rpc::{Address, Deadline, Dialer, Runtime as _, System, TlsMode, block_on};
 use citius_wire::{ClientId, KnownMasters, Status, Target, Token, is_address, read_settings, shell_file};
@@ -214,7 +218,7 @@ fn is_other_folder(folder: &Path) -> bool {
     !folder.join(VERSION_FILE).exists() && folder.read_dir().is_ok_and(|mut entries| entries.next().is_some())
 }
 
-pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
+fn read_text(path: &Path) -> Result<String, Error> {
     read(path).map_err(|error| unreadable(path, &error))
 }
 

@@ -1,20 +1,30 @@
-//! Reads metadata through the cache.
+//! Reads metadata through the cache: the answers to stats and opens, and listings (`pages`). No link is followed here,
+//! because that takes a read.
 //!
 //! Cost: a hit takes no system call. A miss takes one round trip, which carries the lease request and then the read. A
 //! listing takes one more. A directory of 1,000 files whose listing the master has takes about 12 for all its files.
 //! While there are hits, the session polls the master about three times a second.
 
-use super::cache::{Ahead, Answer, Lookup, MetadataCache, Query, Ticket};
-use super::listing::AsyncListing;
-use crate::client::ClientInner;
+pub(crate) mod pages;
+
+use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::freshness::{Need, Subject};
+use crate::lookup::pages::Pages;
+use crate::metadata::{Ahead, Answer, Lookup, MetadataCache, Query, Ticket};
 use crate::stats::add;
 use citius_rpc::{Deadline, boxed};
-use citius_wire::{Batch, CallKind, LeaseGrant, NamespacePath, Operation, Outcome, Status};
+use citius_wire::{
+    Batch, CallKind, EntryKind, FileInfo, LeaseGrant, NamespacePath, Operation, Outcome, SYMLINK_MODE, Status,
+};
 use core::pin::pin;
 use parking_lot::MutexGuard;
 use std::sync::Arc;
+
+/// Whether an entry is a symbolic link that is stored as a file.
+pub fn is_link(info: &FileInfo) -> bool {
+    info.kind == EntryKind::File && info.attributes.as_ref().is_some_and(|set| set.mode == Some(SYMLINK_MODE))
+}
 
 impl ClientInner {
     pub(crate) fn look_up(&self, query: Query, path: &NamespacePath, need: Need) -> Lookup {
@@ -35,10 +45,19 @@ impl ClientInner {
 
     /// Starts polling the master for lease recalls, unless polling is already running. Called after passing a lease on
     /// to another cache, such as the kernel's.
-    pub(super) fn poll_for_watches(&self) {
+    pub(crate) fn poll_for_watches(&self) {
         let must_poll = self.metadata.lock().start_watching();
         if must_poll {
             self.session.poll_for_leases();
+        }
+    }
+
+    /// The metadata of a path as the master has it, in which a link describes itself.
+    pub(crate) async fn stat_no_follow(self: &Arc<Self>, path: &NamespacePath) -> Result<FileInfo, Error> {
+        let stat = || Operation::Stat { path: path.to_string() };
+        match self.read_metadata(Query::Stat, path, stat).await.map_err(|error| error.with_path(path))? {
+            Outcome::Info(info) => Ok(info),
+            _ => Err(self.protocol_error("its reply does not fit the operation")),
         }
     }
 
@@ -128,9 +147,9 @@ impl ClientInner {
     /// Lists a directory into the cache. Errors are ignored, because no program has asked for the listing.
     async fn list_ahead(self: &Arc<Self>, directory: &NamespacePath, need: Need) {
         add(&self.stats.listings_ahead, 1);
-        let mut listing = AsyncListing::new(Arc::clone(self), directory.clone(), String::new(), None).ahead(need);
-        if listing.is_cached().await {
-            while let Some(Ok(_)) = listing.next().await {}
+        let mut pages = Pages::new(Arc::clone(self), directory.clone(), String::new(), None).ahead(need);
+        if pages.is_cached().await {
+            while pages.next_ahead().await.is_some() {}
         }
     }
 
@@ -154,7 +173,7 @@ impl ClientInner {
     }
 }
 
-impl crate::AsyncClient {
+impl AsyncClient {
     /// Drops the cached answers about a path that has changed in its under-store.
     pub(crate) fn forget_metadata(&self, path: &str) {
         if let Ok(path) = NamespacePath::parse(path) {

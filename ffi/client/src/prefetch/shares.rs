@@ -8,34 +8,35 @@ use std::time::{Duration, Instant};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The files that have fetched ahead lately.
-pub(crate) struct Shares<File>(Vec<Share<File>>);
+#[derive(Default)]
+pub(crate) struct Shares(Vec<Share>);
 
-struct Share<File> {
-    file: Weak<File>,
+struct Share {
+    file: Weak<dyn Send + Sync>,
     needed_bytes: u64,
     at: Instant,
 }
 
-impl<File> Default for Shares<File> {
-    fn default() -> Self {
-        Self(Vec::new())
-    }
-}
-
-impl<File> Shares<File> {
+impl Shares {
     /// Records the memory that a file needs, and returns how far it may fetch ahead from now on: by what the others leave of
     /// `total_bytes`, and at least by an equal part.
-    pub(super) fn record(&mut self, file: &Arc<File>, needed_bytes: u64, total_bytes: u64, now: Instant) -> u64 {
+    pub(crate) fn record(
+        &mut self,
+        file: &Arc<impl Send + Sync + 'static>,
+        needed_bytes: u64,
+        total_bytes: u64,
+        now: Instant,
+    ) -> u64 {
         self.leave(file);
         self.0.retain(|other| other.file.strong_count() > 0 && now < other.at + IDLE_TIMEOUT);
         let left_bytes = total_bytes.saturating_sub(self.0.iter().map(|other| other.needed_bytes).sum());
-        self.0.push(Share { file: Arc::downgrade(file), needed_bytes, at: now });
+        self.0.push(Share { file: Arc::downgrade(file) as _, needed_bytes, at: now });
         left_bytes.max(total_bytes / self.0.len() as u64)
     }
 
     /// Frees the share of a file that has been read to its end.
-    pub(super) fn leave(&mut self, file: &Arc<File>) {
-        self.0.retain(|share| share.file.as_ptr() != Arc::as_ptr(file));
+    pub(crate) fn leave<File>(&mut self, file: &Arc<File>) {
+        self.0.retain(|share| !core::ptr::addr_eq(share.file.as_ptr(), Arc::as_ptr(file)));
     }
 }
 

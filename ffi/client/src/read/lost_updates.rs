@@ -1,0 +1,57 @@
+//! Keeps an outdated read from ending in a lost update. Before a file that was read is replaced, removed or renamed, the
+//! master checks that read. Editors and `cp -f` take the old file away before they write the new one.
+
+use crate::client::AsyncClient;
+use crate::error::Error;
+use crate::paths::parse_path;
+use crate::read::file::AsyncFile;
+use citius_rpc::boxed;
+use citius_wire::{Freshness, Operation, Persistence, Status, WriteType};
+
+impl AsyncFile {
+    /// Records that a program gets the content of this file, for [`AsyncClient::check_earlier_read`]. Only a POSIX mount
+    /// has to call this, because it also opens files for other purposes.
+    pub fn note_read(&self) {
+        let (client, version) = (&self.0.client, self.0.current());
+        // A client that stands in for the store adds no condition that its program has not sent, and a job has its own.
+        if version.may_be_outdated
+            && version.info.persistence == Persistence::Persisted
+            && Freshness::of(&client.dialer.login).trusts_missing
+            && client.config.fresh_since.is_none()
+        {
+            client.earlier_reads.lock().record(&version.path, version.key());
+        }
+    }
+
+    /// As [`Self::note_read`], in a library.
+    pub(crate) fn for_program(self) -> Self {
+        if !self.0.client.config.is_posix_mount() {
+            self.note_read();
+        }
+        self
+    }
+}
+
+impl AsyncClient {
+    /// Call this before a file is replaced, removed or renamed, so that an outdated read does not end in a lost update. The
+    /// calls of this client that do so check by themselves. With `async-through`, only the master's cache is asked: the
+    /// change then has the cached version as its condition.
+    ///
+    /// # Errors
+    /// `Conflict` if another program had changed the file in its under-store before this client last read it.
+    #[boxed]
+    pub async fn check_earlier_read(&self, path: &str, write_type: WriteType) -> Result<(), Error> {
+        let (client, path) = (&self.0, parse_path(path)?);
+        let Some((check, refused)) = client.earlier_reads.lock().check_of(&path, write_type) else { return Ok(()) };
+        let checked = client.execute(Operation::CheckRead(Box::new(check)), client.deadline()).await;
+        match checked.as_ref().map_err(Error::status) {
+            Ok(_) => client.earlier_reads.lock().forget(&path),
+            Err(Status::Conflict) => {
+                client.earlier_reads.lock().put(&path, refused);
+                client.metadata.lock().forget(&path);
+            }
+            Err(_) => {}
+        }
+        checked.map(drop).map_err(|error| error.with_path(&path))
+    }
+}
