@@ -1,4 +1,4 @@
-//! What a client knows of its cluster, and keeps up in the background.
+//! The state of a client's connections to its cluster, and the tasks that keep it up to date.
 //!
 //! | file | content |
 //! |---|---|

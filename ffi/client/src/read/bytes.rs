@@ -17,12 +17,11 @@ use crate::read::file::{AsyncFile, FileState};
 use crate::read::mapped::{BlockSpan, MappedRead, TimeBudget};
 use crate::read::version::Version;
 use crate::read::version::dispatch::{Tracked, dispatch};
-use crate::read::version::requests::ReadRequest;
+use crate::read::version::requests::{ReadRequest, split};
 use citius_rpc::{Spent, boxed, yield_now};
-use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{CallKind, ReadMode, Status};
 use core::pin::pin;
-use core::sync::atomic::Ordering;
+use core::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::Arc;
 
 impl AsyncFile {
@@ -108,7 +107,7 @@ impl FileState {
     /// As [`FileState::read_warm`], without counting the read.
     fn copy_mapped(self: &Arc<Self>, buffer: &mut [u8], offset: u64, should_stop: fn() -> bool) -> Option<usize> {
         let version = self.current();
-        if !version.is_pinned.load(Ordering::Acquire) {
+        if !version.is_pinned.load(Acquire) {
             return None;
         }
         let length = version.info.length;
@@ -182,7 +181,7 @@ impl FileState {
             let count = version.info.length.saturating_sub(*offset).min(buffer.len() as u64) as usize;
             total += count;
             let outlook = Outlook::NeededUntil(run.end);
-            for (offset, buffer) in split_by_blocks(version, *offset, &mut buffer[..count]) {
+            for (offset, buffer) in split(*offset, &mut buffer[..count], |offset| version.block_end(offset)) {
                 let sequence_bytes = self.note_read(version, &(offset..offset + buffer.len() as u64), outlook);
                 let span = BlockSpan { index: version.block_index(offset), offset, buffer, sequence_bytes };
                 let queued_before = requests.len();
@@ -206,23 +205,12 @@ impl FileState {
         requests: &mut Vec<Tracked<ReadRequest<'a>>>,
         budget: &mut TimeBudget,
     ) -> Result<(), Error> {
-        let client = &*self.client;
         let mode = match self.read_mapped(version, &mut span, budget).await? {
             MappedRead::Done => return Ok(()),
             MappedRead::Corrupt => ReadMode::Refetch,
             MappedRead::Unmapped => version.read_type.mode(),
         };
-        let mut offset = span.offset;
-        let mut rest = span.buffer;
-        while !rest.is_empty() {
-            // Pieces end at sector boundaries, so that no sector is requested twice.
-            let sector_offset = (offset % SECTOR_BYTES as u64) as usize;
-            let length = rest.len().min(READ_PIECE_BYTES - sector_offset);
-            let (piece, tail) = rest.split_at_mut(length);
-            requests.push(Tracked::new(ReadRequest::new(&client.stats, version, offset, piece, mode)));
-            offset += length as u64;
-            rest = tail;
-        }
+        requests.extend(ReadRequest::pieces(&self.client.stats, version, span.offset, span.buffer, mode));
         Ok(())
     }
 
@@ -248,9 +236,7 @@ impl FileState {
         let Some(counts) = self.client.counts() else { return };
         let (version, read) = (self.current(), length as u64);
         // A worker tells of all missed bytes of a block when it is mapped, and they are read only later.
-        let taken = version
-            .missed_bytes
-            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| (left > 0).then(|| left - left.min(read)));
+        let taken = version.missed_bytes.try_update(Relaxed, Relaxed, |left| (left > 0).then(|| left - left.min(read)));
         let bytes = Bytes { read, missed: taken.unwrap_or(0).min(read), written: 0 };
         let key = (&version.directory, version.path.as_str());
         match spent {
@@ -270,20 +256,4 @@ fn end_of_run(mut end: u64, ranges: &[(u64, &mut [u8])]) -> u64 {
         end = end.saturating_add(buffer.len() as u64);
     }
     end
-}
-
-/// Splits a range at block boundaries. It must end within the file.
-fn split_by_blocks<'a>(
-    version: &Version,
-    mut offset: u64,
-    mut buffer: &'a mut [u8],
-) -> impl Iterator<Item = (u64, &'a mut [u8])> + Send {
-    core::iter::from_fn(move || {
-        let rest = Some(core::mem::take(&mut buffer)).filter(|rest| !rest.is_empty())?;
-        let length = (rest.len() as u64).min(version.block_end(offset) - offset);
-        let part;
-        (part, buffer) = rest.split_at_mut(length as usize);
-        offset += length;
-        Some((offset - length, part))
-    })
 }

@@ -91,11 +91,7 @@ impl Publisher {
         // When many files are open, wait for all block uploads to finish and release the connection, so that
         // connections do not run out.
         let is_crowded = target.is_crowded();
-        let mut attempts = Attempts::new(target)?;
-        let unstaged_max = if is_crowded { 0 } else { STAGES_OUTSTANDING_MAX };
-        while let Err(failed) = self.receive_staged(&attempts, unstaged_max).await.map(drop) {
-            self.before_retry(&mut attempts, failed).await?;
-        }
+        self.wait_for_stages(target, if is_crowded { 0 } else { STAGES_OUTSTANDING_MAX }).await?;
         self.channel.take_if(|_| is_crowded);
         Ok(())
     }
@@ -122,10 +118,10 @@ impl Publisher {
         }
     }
 
-    /// Waits until the publisher has taken all blocks so far.
-    pub(super) async fn flush(&mut self, target: Target<'_>) -> Result<(), Error> {
+    /// Waits until the publisher has taken all blocks so far but `unstaged_max`.
+    pub(super) async fn wait_for_stages(&mut self, target: Target<'_>, unstaged_max: usize) -> Result<(), Error> {
         let mut attempts = Attempts::new(target)?;
-        while let Err(failed) = self.receive_staged(&attempts, 0).await.map(drop) {
+        while let Err(failed) = self.receive_staged(&attempts, unstaged_max).await.map(drop) {
             self.before_retry(&mut attempts, failed).await?;
         }
         Ok(())

@@ -10,15 +10,13 @@
 //! that stay corrupt in the memory of the local one, and a few that it cannot keep, because it is full or the file was
 //! changed a moment ago.
 
-use crate::client::ClientInner;
-use crate::config::READ_PIECE_BYTES;
 use crate::error::Error;
 use crate::mapped::file_map::FileMap;
 use crate::mapped::mapping::{PlaceError, Reservation};
 use crate::read::file::{AsyncFile, FileState};
 use crate::read::mapped::map_error;
 use crate::read::version::Version;
-use crate::read::version::dispatch::{Target, Tracked, dispatch};
+use crate::read::version::dispatch::{Target, dispatch};
 use crate::read::version::requests::{MapRequest, ReadRequest};
 use crate::stats::add;
 use citius_rpc::{boxed, unblock};
@@ -142,7 +140,8 @@ impl FileState {
         }
         let length = version.block_length(index) as usize;
         let block = reservation.private(offset as usize, length).map_err(|error| map_error(error, "the file"))?;
-        read_block(client, version, offset, block.content).await?;
+        let pieces = ReadRequest::pieces(&client.stats, version, offset, block.content, ReadMode::Cache).collect();
+        dispatch(client, version, pieces, client.transfer_deadline()).await?;
         block.mark_filled();
         Ok(())
     }
@@ -171,14 +170,4 @@ impl FileState {
         let deadline = client.transfer_deadline();
         self.retry_while_busy(deadline, || self.request_memory(version, request(), deadline)).await
     }
-}
-
-/// Reads a block through sockets.
-async fn read_block(client: &ClientInner, version: &Version, offset: u64, buffer: &mut [u8]) -> Result<(), Error> {
-    let pieces = buffer.chunks_mut(READ_PIECE_BYTES).enumerate().map(|(i, piece)| {
-        let at = offset + (i * READ_PIECE_BYTES) as u64;
-        Tracked::new(ReadRequest::new(&client.stats, version, at, piece, ReadMode::Cache))
-    });
-    let pieces = pieces.collect();
-    dispatch(client, version, pieces, client.transfer_deadline()).await.map(drop)
 }

@@ -2,6 +2,7 @@
 
 use crate::client::ClientInner;
 use crate::cluster::routes::Routes;
+use crate::config::READ_PIECE_BYTES;
 use crate::error::Error;
 use crate::read::version::Version;
 use crate::read::version::dispatch::{IfHung, ShardRequest, Target, Tracked, dispatch};
@@ -56,6 +57,19 @@ impl<'a> ReadRequest<'a> {
         }
     }
 
+    /// The requests that fill `buffer`, which must end within the block. They end at sector boundaries, so that no sector is
+    /// requested twice.
+    pub(crate) fn pieces(
+        stats: &'a Stats,
+        version: &Version,
+        offset: u64,
+        buffer: &'a mut [u8],
+        mode: ReadMode,
+    ) -> impl Iterator<Item = Tracked<Self>> {
+        let pieces = split(offset, buffer, |offset| offset - offset % SECTOR_BYTES as u64 + READ_PIECE_BYTES as u64);
+        pieces.map(move |(offset, piece)| Tracked::new(Self::new(stats, version, offset, piece, mode)))
+    }
+
     fn route(&self) -> Route {
         self.route.unwrap_or(Route::Owner)
     }
@@ -69,6 +83,19 @@ impl<'a> ReadRequest<'a> {
     fn length(&self) -> u32 {
         (self.end - self.start) as u32
     }
+}
+
+/// Splits a buffer for the bytes from `offset` on. `end_of` gives the latest end of a part that begins at an offset.
+pub(crate) fn split(
+    mut offset: u64,
+    mut buffer: &mut [u8],
+    end_of: impl Fn(u64) -> u64,
+) -> impl Iterator<Item = (u64, &mut [u8])> {
+    core::iter::from_fn(move || {
+        let length = (!buffer.is_empty()).then(|| (buffer.len() as u64).min(end_of(offset) - offset))?;
+        offset += length;
+        Some((offset - length, buffer.split_off_mut(..length as usize)?))
+    })
 }
 
 impl ShardRequest for ReadRequest<'_> {

@@ -202,6 +202,11 @@ impl AsyncWriter {
         self.failed.clone().map_or(Ok(()), Err)
     }
 
+    /// Begins a step, which counts as interrupted until `record_failure` has its result.
+    fn begin_step(&mut self) -> Result<(), Error> {
+        self.check_failure().map(|()| self.is_interrupted = true)
+    }
+
     /// Records the result of a step. An error fails the writer permanently.
     async fn record_failure<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
         let mut error = match result {

@@ -52,8 +52,7 @@ impl AsyncWriter {
     /// `InvalidArgument` unless [`AsyncWriter::can_copy`]. Otherwise as [`AsyncFile::read_at`] and
     /// [`AsyncWriter::append`].
     pub async fn append_copy(&mut self, source: &AsyncFile, range: Range<u64>) -> Result<(), Error> {
-        self.check_failure()?;
-        self.is_interrupted = true;
+        self.begin_step()?;
         let result = self.copy_range(source, range).await;
         self.record_failure(result).await
     }
@@ -106,8 +105,7 @@ impl AsyncWriter {
         changed: &[Range<u64>],
         bytes: Vec<u8>,
     ) -> Result<(), Error> {
-        self.check_failure()?;
-        self.is_interrupted = true;
+        self.begin_step()?;
         let start = self.length;
         let is_valid = self.patchable_block(source).is_some_and(|block| start < end && end <= block.end)
             && changed.iter().all(|range| start <= range.start && range.end <= end)
@@ -133,8 +131,7 @@ impl AsyncWriter {
         if self.reused.patches.is_empty() {
             return Ok(());
         }
-        self.check_failure()?;
-        self.is_interrupted = true;
+        self.begin_step()?;
         let result = self.send_patches().await;
         self.record_failure(result).await
     }

@@ -38,8 +38,7 @@ impl AsyncWriter {
         &mut self,
         content: impl Fn(Range<u64>) -> Read,
     ) -> Result<(), Error> {
-        self.check_failure()?;
-        self.is_interrupted = true;
+        self.begin_step()?;
         let result = self.rewrite_blocks(content).await;
         self.record_failure(result).await
     }
@@ -53,7 +52,7 @@ impl AsyncWriter {
         }
         let Self { client, routes, created, publisher, changed_pages, length, .. } = self;
         let target = Target { client, routes, created };
-        publisher.flush(target).await?;
+        publisher.wait_for_stages(target, 0).await?;
         while let Some(index) = changed_pages.first().map(|offset| offset / BLOCK) {
             let (block, index) = (index * BLOCK..(*length).min((index + 1) * BLOCK), index as u32);
             let owner = routes.owner(created.place, index).ok_or_else(no_worker_for_file)?;

@@ -33,16 +33,13 @@ impl AsyncWriter {
 
     async fn fill_blocks(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
-            self.check_failure()?;
+            self.begin_step()?;
             let room = (self.created.block_bytes - self.block_filled) as usize;
             let (part, rest) = bytes.split_at(bytes.len().min(room));
-            self.is_interrupted = true;
-            if self.reused.has_unread() {
-                let result = self.send_unread().await;
-                self.record_failure(result).await?;
-                self.is_interrupted = true;
+            let mut result = if self.reused.has_unread() { self.send_unread().await } else { Ok(()) };
+            if result.is_ok() {
+                result = self.fill_block(part).await;
             }
-            let result = self.fill_block(part).await;
             self.record_failure(result).await?;
             bytes = rest;
         }
