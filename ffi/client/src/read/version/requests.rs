@@ -2,10 +2,11 @@
 
 use crate::client::ClientInner;
 use crate::cluster::routes::Routes;
+use crate::config::READ_PIECE_BYTES;
 use crate::error::Error;
-use crate::read::dispatch::{IfHung, ShardRequest, Target, Tracked, dispatch};
-use crate::read::route::Route;
 use crate::read::version::Version;
+use crate::read::version::dispatch::{IfHung, ShardRequest, Target, Tracked, dispatch};
+use crate::read::version::route::Route;
 use crate::stats::{Stats, add};
 use citius_rpc::{Channel, Deadline, Fault};
 use citius_wire::units::SECTOR_BYTES;
@@ -56,6 +57,19 @@ impl<'a> ReadRequest<'a> {
         }
     }
 
+    /// The requests that fill `buffer`, which must end within the block. They end at sector boundaries, so that no sector is
+    /// requested twice.
+    pub(crate) fn pieces(
+        stats: &'a Stats,
+        version: &Version,
+        offset: u64,
+        buffer: &'a mut [u8],
+        mode: ReadMode,
+    ) -> impl Iterator<Item = Tracked<Self>> {
+        let pieces = split(offset, buffer, |offset| offset - offset % SECTOR_BYTES as u64 + READ_PIECE_BYTES as u64);
+        pieces.map(move |(offset, piece)| Tracked::new(Self::new(stats, version, offset, piece, mode)))
+    }
+
     fn route(&self) -> Route {
         self.route.unwrap_or(Route::Owner)
     }
@@ -71,6 +85,19 @@ impl<'a> ReadRequest<'a> {
     }
 }
 
+/// Splits a buffer for the bytes from `offset` on. `end_of` gives the latest end of a part that begins at an offset.
+pub(crate) fn split(
+    mut offset: u64,
+    mut buffer: &mut [u8],
+    end_of: impl Fn(u64) -> u64,
+) -> impl Iterator<Item = (u64, &mut [u8])> {
+    core::iter::from_fn(move || {
+        let length = (!buffer.is_empty()).then(|| (buffer.len() as u64).min(end_of(offset) - offset))?;
+        offset += length;
+        Some((offset - length, buffer.split_off_mut(..length as usize)?))
+    })
+}
+
 impl ShardRequest for ReadRequest<'_> {
     fn choose_target(&mut self, routes: &Routes, version: &Version) {
         self.route.get_or_insert_with(|| {
@@ -80,7 +107,12 @@ impl ShardRequest for ReadRequest<'_> {
     }
 
     fn target(&self) -> Target {
-        self.route().target(self.index)
+        match self.route() {
+            Route::OwnHost(worker) | Route::Holder(worker) | Route::Substitute(worker) => {
+                Target::Copy(worker, self.index)
+            }
+            Route::Owner | Route::OwnerAfterAll => Target::Block(self.index),
+        }
     }
 
     fn redirect(&mut self, routes: &Routes, version: &Version, holder: WorkerId) -> bool {
