@@ -209,7 +209,7 @@ impl Leader {
 
     /// Makes reads see what a bucket has said about its paths; see [`State::learn`]. This logs only rights that a later
     /// leader must not miss.
-    pub(crate) async fn learn(&self, mount: MountId, change: BucketChange) -> Result<(), Failure> {
+    pub(crate) async fn learn(self: &Arc<Self>, mount: MountId, change: BucketChange) -> Result<(), Failure> {
         let _recalled = self.recall_for_labels(mount, &change).await;
         let urgent = self.log.change_learned(|state| {
             if state.entries().learning_term() != self.term {
@@ -217,12 +217,18 @@ impl Leader {
             }
             state.learn(mount, change)
         })?;
-        self.log_rights_of(mount, &urgent).await
+        self.log_rights_of(mount, urgent).await
     }
 
-    /// Logs what is learned at and above these paths.
-    pub(crate) async fn log_rights_of(&self, mount: MountId, store_paths: &[String]) -> Result<(), Failure> {
-        self.log_learned(|state| state.entries().learned_above(mount, store_paths)).await
+    /// Logs what is learned at and above these paths, even if the caller stops waiting. The next request would find these
+    /// rights learned, and see no reason to log them.
+    pub(crate) async fn log_rights_of(self: &Arc<Self>, mount: MountId, paths: Vec<String>) -> Result<(), Failure> {
+        if paths.is_empty() {
+            return Ok(());
+        }
+        let this = Arc::clone(self);
+        let logging = async move { this.log_learned(|state| state.entries().learned_above(mount, &paths)).await };
+        self.runtime.spawn(logging).await.map_err(|error| Failure::new(Status::Unavailable, error.to_string()))?
     }
 
     /// Logs the learned entries that `select` returns.

@@ -190,7 +190,7 @@ impl Resolver {
             let closed = objects.iter().filter(|object| self.closes_open_content(mount, object));
             let closed = Vec::from_iter(closed.map(|object| object.path.clone()));
             self.leader.learn(mount, BucketChange::Labels(objects)).await?;
-            self.leader.log_rights_of(mount, &closed).await?;
+            self.leader.log_rights_of(mount, closed).await?;
         }
         Ok(found)
     }

@@ -15,6 +15,7 @@
 //!   leader may have to use both while the bucket is away.
 //! - The log has the rights of each private path that no label protects. Otherwise a new leader would open that path if
 //!   another program had deleted its index.
+//! - The log has the rival of each new file.
 
 use super::table::MountPath;
 use super::{BucketChange, Entry, LabelledObject, StoredEntry, split};
@@ -22,7 +23,7 @@ use crate::cow::CowMap;
 use crate::{
     AccessChange, Action, Change, Entries, ExchangeChange, InFlight, JobChange, Metadata, PendingChange, State,
 };
-use citius_wire::{Failure, FileKey, MountId, NamespacePath, ObjectChange, is_at_or_below};
+use citius_wire::{Failure, FileKey, MountId, NamespacePath, ObjectChange, WriteTerms, is_at_or_below};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Limit for the paths in one command, chosen so that they fit into a log entry even with the longest extended
@@ -275,7 +276,10 @@ impl Metadata<'_> {
     fn is_outdated_in_log(self, mount: MountId, path: &str) -> bool {
         let logged = self.entries.logged(mount, path).and_then(Entry::indexed);
         let learned = self.entries.get(mount, path).and_then(Entry::indexed);
+        let rival = |entry: Option<&Entry>| entry?.rival.clone();
         match (logged, learned) {
+            // The loss of a worker aborts writes without naming them, and each then gives way to the rival in the log.
+            _ if rival(self.entries.logged(mount, path)) != rival(self.entries.get(mount, path)) => true,
             (Some(logged), Some(learned)) => logged.clone().with_rights_of(&learned) != logged,
             (None, Some(learned)) => {
                 let is_guarded = learned.stamp.as_ref().is_some_and(|stamp| stamp.is_guarded);
@@ -288,6 +292,8 @@ impl Metadata<'_> {
 }
 
 impl InFlight<'_> {
+    /// The paths whose entries a change reads, moves or replaces. No match has a catch-all arm, so that nobody can add a
+    /// command without deciding this.
     fn paths_needed_by(self, change: &Change) -> Vec<(NamespacePath, Below)> {
         let named = |path: &str, below| Vec::from_iter(NamespacePath::parse(path).map(|path| (path, below)));
         let one = |path: &str| named(path, Below::Nothing);
@@ -300,6 +306,9 @@ impl InFlight<'_> {
             Action::Link { from, to } => [one(from), one(to)].concat(),
             _ => action.paths().flat_map(|path| named(path, Below::Tree)).collect(),
         };
+        let in_bucket =
+            |mount, path: &str, below| Vec::from_iter(self.tree.mounts.path_in(mount, path).map(|path| (path, below)));
+        let of_link = |terms: &WriteTerms| terms.link_of.as_deref().map_or_else(Vec::new, one);
         match change {
             Change::MountAdd { path, .. }
             | Change::SetAttributes { path, .. }
@@ -307,27 +316,37 @@ impl InFlight<'_> {
             | Change::SetQuota { path, .. } => one(path),
             Change::SetExtendedAttribute { change, .. } => one(&change.path),
             Change::Create(create) => {
-                let sources = create.terms.iter().flat_map(|terms| &terms.link_of);
-                sources.chain([&create.path]).flat_map(|path| one(path)).collect()
+                [one(&create.path), create.terms.as_deref().map_or_else(Vec::new, of_link)].concat()
             }
-            Change::Object(change) if let ObjectChange::SetTerms(file, terms) = &**change => {
-                terms.link_of.iter().flat_map(|path| one(path)).chain(of_file(*file)).collect()
-            }
-            Change::PublishDone { file, .. } | Change::PublishFailed { file } => of_file(*file),
+            Change::Complete { file, .. }
+            | Change::Abort { file, .. }
+            | Change::StageStarted { file, .. }
+            | Change::PublishIntent { file, .. }
+            | Change::PublishDone { file, .. }
+            | Change::PublishFailed { file } => of_file(*file),
             Change::IntentBegin { action, .. } => of_action(action),
             Change::IntentDone { intent, .. } => {
                 self.intents.get(*intent).map_or_else(Vec::new, |own| of_action(&own.action))
             }
-            Change::Exchange(change) if let ExchangeChange::Begin(paths) = &**change => {
-                paths.iter().flat_map(|path| named(path, Below::Tree)).collect()
-            }
+            Change::Exchange(change) => match &**change {
+                ExchangeChange::Begin(paths) => paths.iter().flat_map(|path| named(path, Below::Tree)).collect(),
+                ExchangeChange::Refuse(..) => Vec::new(),
+            },
             Change::Pending(change) => match &**change {
                 PendingChange::Edit(_, action, _) => of_action(action),
                 PendingChange::RecordConflict { file, .. } => of_file(*file),
-                PendingChange::Flush(path)
-                | PendingChange::Forget(path)
-                | PendingChange::Discard(path)
-                | PendingChange::SetConflict(path, _) => one(path),
+                PendingChange::Discard(top) => named(top, Below::Tree),
+                PendingChange::Flush(path) | PendingChange::Forget(path) | PendingChange::SetConflict(path, _) => {
+                    one(path)
+                }
+            },
+            Change::Object(change) => match &**change {
+                ObjectChange::SetTerms(file, terms) => [of_link(terms), of_file(*file)].concat(),
+                ObjectChange::AbortUpload(name) => one(&name.path),
+                // No bucket tells properties, uploads or keys.
+                ObjectChange::SetProperties { .. } | ObjectChange::AddKey(_) | ObjectChange::RemoveKey(_) => Vec::new(),
+                ObjectChange::BeginUpload(..) | ObjectChange::ForgetUpload(_) => Vec::new(),
+                ObjectChange::AddPart(..) | ObjectChange::AddSource(..) => Vec::new(),
             },
             Change::Access(change) => match &**change {
                 AccessChange::SetPermissions(path, ..)
@@ -336,20 +355,41 @@ impl InFlight<'_> {
                 | AccessChange::SetTtlOwner(path, ..)
                 | AccessChange::ClearPermissions(path, _)
                 | AccessChange::KeepPermissions { path, .. } => one(path),
-                _ => Vec::new(),
+                AccessChange::AddUser(_) | AccessChange::SetUser(_) | AccessChange::RemoveUser(_) => Vec::new(),
+                AccessChange::IssueToken(_) | AccessChange::RevokeToken(_) => Vec::new(),
+                AccessChange::SubmitJob(..) | AccessChange::CreateLineage(..) | AccessChange::BeginUpload(..) => {
+                    Vec::new()
+                }
             },
-            Change::Job(change) if let JobChange::SetTtl(path, _) = &**change => one(path),
-            Change::Bucket(mount, change) => {
-                let (path, below) = match &**change {
-                    BucketChange::Keep(path) => (path, Below::Nothing),
-                    BucketChange::Stored(directory, _) | BucketChange::ForgetRemovals(directory, _) => {
-                        (directory, Below::Children)
-                    }
-                    _ => return Vec::new(),
-                };
-                Vec::from_iter(self.tree.mounts.path_in(*mount, path).map(|path| (path, below)))
-            }
-            other => other.continued_write().map_or_else(Vec::new, of_file),
+            Change::Job(change) => match &**change {
+                JobChange::SetTtl(path, _) => one(path),
+                // The end of a job may set TTLs. The private directories above them are in the log already.
+                JobChange::Split(..) | JobChange::Finish(..) | JobChange::Release(..) | JobChange::Cancel(_) => {
+                    Vec::new()
+                }
+                JobChange::Submit(_) | JobChange::Claim(..) | JobChange::Expire => Vec::new(),
+            },
+            Change::Bucket(mount, change) => match &**change {
+                BucketChange::Keep(path) => in_bucket(*mount, path, Below::Nothing),
+                BucketChange::Stored(directory, _) | BucketChange::ForgetRemovals(directory, _) => {
+                    in_bucket(*mount, directory, Below::Children)
+                }
+                BucketChange::Duplicated(from, to) => {
+                    [from, to].map(|top| in_bucket(*mount, top, Below::Tree)).concat()
+                }
+                BucketChange::Load(_) | BucketChange::Labels(_) | BucketChange::Unreadable(..) => Vec::new(),
+                BucketChange::Recognize | BucketChange::Evict(_) | BucketChange::Copied(_) => Vec::new(),
+            },
+            // These may abort writes. The rivals of those are in the log already.
+            Change::Register { .. } | Change::WorkerGone { .. } | Change::Lineage(_) => Vec::new(),
+            // These change no field that a label or an index has, or only drop whole entries.
+            Change::Identify(_) | Change::SetOnFile(_) | Change::MountRemove { .. } => Vec::new(),
+            // The rest change no entry.
+            Change::PersistRequest { .. } | Change::PersistBegin { .. } | Change::PersistFailed { .. } => Vec::new(),
+            Change::OrphanedUploadCleaned { .. } | Change::ForgetOutdated { .. } | Change::Workers(_) => Vec::new(),
+            Change::Init { .. } | Change::MountSet { .. } | Change::SetTimeOfDay { .. } => Vec::new(),
+            Change::FinishRecovery | Change::SetLogFormat(_) | Change::Encryption(_) => Vec::new(),
+            Change::SetLocks(_) | Change::WriteLease(_) | Change::Catalog(_) => Vec::new(),
         }
     }
 }

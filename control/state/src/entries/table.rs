@@ -288,8 +288,9 @@ impl Entries {
     }
 
     fn remove(&mut self, mount: MountId, path: &str) -> Option<Entry> {
-        let entry = self.by_mount.get_mut(&mount)?.remove(path)?;
+        // A command can outdate a label even if the log has no entry for its path.
         self.learned.note_change(mount, path);
+        let entry = self.by_mount.get_mut(&mount)?.remove(path)?;
         self.indexes.remove(mount, path, &entry);
         self.forget_if_empty(mount);
         Some(entry)

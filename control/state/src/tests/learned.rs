@@ -125,6 +125,50 @@ fn a_new_term_forgets_labels_and_unreadable_indexes() {
     assert_eq!(refusals(Rights { is_current: false, ..Rights::of(&pair.leader.state) }), [Some(Status::NotLeader); 2]);
 }
 
+/// The log lacked a rival with the rights of the new file. The abort then counted as a removal of those rights.
+#[test]
+fn a_write_that_is_lost_with_its_worker_leaves_the_entry_of_another_cluster() {
+    let mut pair = Pair::new();
+    for master in [&mut pair.leader, &mut pair.follower] {
+        let create = create(key(1), "/data/f", WriteType::CacheThrough);
+        master.by(ClientId([1; 16]), Change::Create(create)).unwrap();
+    }
+    pair.propose(chmod("/data/f", 0o600)).unwrap();
+    let subject = Stamped::Version(vec![7]);
+    let stamp = Some(Stamp { modified_ms: 1, stamped_ms: 1, subject, basis: Basis::Write, is_guarded: true });
+    let theirs = StoredEntry { attributes: Attributes::of_mode(Some(0o600)), stamp, ..StoredEntry::default() };
+    let load = BucketChange::Load(vec![("f".to_owned(), Some(theirs.clone()))]);
+    let urgent = pair.leader.state.learn(DATA, load).unwrap();
+    for change in pair.leader.state.entries.learned_above(DATA, &urgent) {
+        pair.apply(change).unwrap();
+    }
+    for Member { worker, incarnation, .. } in pair.leader.state.workers.ring().members.clone() {
+        pair.propose(Change::WorkerGone { worker, incarnation }).unwrap();
+    }
+    assert!(pair.leader.state.files.by_key(key(1)).is_none());
+    assert_eq!(pair.leader.state.entries.stored_entries(DATA, "").get("f"), Some(&theirs));
+}
+
+/// A label that arrived while the close was on its way to the log stayed, and made the new file a link.
+#[test]
+fn the_label_of_a_replaced_object_does_not_describe_the_new_file() {
+    let mut pair = Pair::new();
+    let (writer, write) = (ClientId([1; 16]), overwrite(key(1), "/data/f", WriteType::AsyncThrough, Some(&[1])));
+    pair.leader.by(writer, Change::Create(write)).unwrap();
+    pair.label("f", 1, citius_wire::SYMLINK_MODE);
+    assert!(pair.leader.state.entries.is_link(DATA, "f"));
+    pair.leader.by(writer, Change::Complete { file: key(1), length: 1, attributes: None, after: None }).unwrap();
+    assert!(!pair.leader.state.entries.is_link(DATA, "f"));
+}
+
+#[test]
+fn the_copies_of_a_failed_rename_get_the_learned_rights_of_their_sources() {
+    let mut pair = Pair::new();
+    pair.label("d/f", 1, 0o600);
+    pair.propose(Change::Bucket(DATA, Box::new(BucketChange::Duplicated("d".to_owned(), "e".to_owned())))).unwrap();
+    assert_eq!(pair.modes("e/f"), [Some(0o600); 2]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
