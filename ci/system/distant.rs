@@ -308,6 +308,17 @@ fn a_burst_of_new_files_costs_a_request_for_each_and_replaces_no_foreign_one() {
 }
 
 #[test]
+fn a_command_with_few_paths_changes_what_another_program_has_just_written() {
+    let bucket = Distant::new("far-command", (2, 10), &[HOUR]);
+    bucket.local.text(&["ls", "/data/d"]);
+    bucket.prefix.put("d/000", b"theirs".to_vec());
+    bucket.prefix.put("d/made/file", b"theirs".to_vec());
+    bucket.local.text(&["rm", "/data/d/000"]);
+    assert!(bucket.local.fails(1, &["mkdir", "/data/d/made"]).contains("already exists"));
+    assert!(!bucket.local.text(&["ls", "/data/d"]).contains("000"));
+}
+
+#[test]
 fn files_are_fetched_ahead_of_a_reader_once_and_the_unused_ones_are_shown() {
     for (step, name) in [(1, "far-ordered"), (123, "far-shuffled")] {
         let bucket = Distant::new(name, (200, 1000), &[HOUR]);

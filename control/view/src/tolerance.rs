@@ -58,6 +58,15 @@ impl AgeLimit {
         Self::Named { freshness: Freshness::of(login), is_binding: login.consistency.asks_store, start_ms: None }
     }
 
+    /// The limit of a client's change. Its caller may wait for the store, or leave the change pending.
+    pub fn of_change(login: &Login, waits_for_store: bool) -> Self {
+        match (login.consistency.asks_store, waits_for_store) {
+            (true, _) => Self::Zero,
+            (false, true) => Self::Recent,
+            (false, false) => Self::OfMount,
+        }
+    }
+
     /// The limit of a read that may name its freshness.
     pub fn within(self, freshness: Option<Freshness>, starts: &mut ScanStarts, now_ms: u64) -> Self {
         let Some(freshness @ Freshness { age_ms, start_id, .. }) = freshness else { return self };
@@ -242,6 +251,15 @@ mod tests {
         for limit in [AgeLimit::Recent.for_directory(), AgeLimit::Zero.for_name("table/_temporary/0")] {
             assert_eq!(ages(limit), [30_000, 0, 100, 60_000]);
         }
+    }
+
+    #[test]
+    fn a_change_asks_the_store_if_its_client_says_so_and_not_for_the_name_of_that() {
+        let limits = |login: &Login| [true, false].map(|waits_for_store| AgeLimit::of_change(login, waits_for_store));
+        let mut login = Login { interface: "http".to_owned(), ..Login::default() };
+        assert_eq!(limits(&login), [AgeLimit::Recent, AgeLimit::OfMount]);
+        login.consistency.asks_store = true;
+        assert_eq!(limits(&login), [AgeLimit::Zero; 2]);
     }
 
     #[test]

@@ -38,6 +38,8 @@ pub(super) struct Caller {
     pub(super) token: Token,
     pub(super) expires_ms: u64,
     pub(super) address: Option<IpAddr>,
+    /// A change is checked against the store, because people often name a path that another program has just changed.
+    pub(super) is_change: bool,
     /// The user of the token, once the master has named one who is no superuser.
     pub(super) limited_user: Option<User>,
 }
@@ -70,6 +72,7 @@ impl Caller {
             token,
             expires_ms,
             address: request.extensions.get().copied(),
+            is_change: !request.method.is_safe(),
             limited_user: None,
         })
     }
@@ -108,8 +111,8 @@ impl Caller {
         let calls = &self.api.calls[usize::from(self.token.matches(&self.api.config.token))];
         let api = Arc::clone(&self.api);
         let token = self.token.clone();
-        let address = self.address;
-        calls.run(Box::new(move || call(api.client(&token, address)))).await;
+        let (address, is_change) = (self.address, self.is_change);
+        calls.run(Box::new(move || call(api.client(&token, address, is_change)))).await;
     }
 
     /// Like [`Caller::run`], and answers with the result.

@@ -26,7 +26,7 @@ use axum::extract::DefaultBodyLimit;
 use axum::http::{StatusCode, header, request::Parts};
 use axum::{Router, routing::get};
 use calls::{CALLS_MAX, Calls};
-use citius_client::{Client, Config, Endpoint, Error, Local, SharedLimit, Token, TokenId};
+use citius_client::{Client, Config, Consistency, Endpoint, Error, Local, SharedLimit, Token, TokenId};
 use citius_shares::SharedPool;
 use error::ApiError;
 use lru::LruCache;
@@ -47,8 +47,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Callers whose clients stay connected.
 const CLIENTS_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not zero");
 
-/// Whether the token is the cluster's, its id, and the address of the caller.
-type ClientKey = (bool, Option<TokenId>, Option<IpAddr>);
+/// Whether the token is the cluster's, its id, the address of the caller, and whether the client asks the store.
+type ClientKey = (bool, Option<TokenId>, Option<IpAddr>, bool);
 type Routes = utoipa_axum::router::OpenApiRouter<Arc<Api>>;
 type Reply<T> = Result<T, ApiError>;
 
@@ -131,7 +131,7 @@ impl Api {
             let work = tokio::task::spawn_blocking(move || {
                 api.listings.expire();
                 api.monitor.record(
-                    api.client(&api.config.token, None)
+                    api.client(&api.config.token, None, false)
                         .and_then(|client| crate::status(&client))
                         .map_err(|error| error.to_string()),
                 );
@@ -142,8 +142,8 @@ impl Api {
     }
 
     /// The token must be one of this cluster.
-    fn client(&self, token: &Token, forwarded_for: Option<IpAddr>) -> Result<Client, Error> {
-        let key = (token.matches(&self.config.token), token.id(), forwarded_for);
+    fn client(&self, token: &Token, forwarded_for: Option<IpAddr>, asks_store: bool) -> Result<Client, Error> {
+        let key = (token.matches(&self.config.token), token.id(), forwarded_for, asks_store);
         if let Some(client) = self.clients.lock().get(&key) {
             return Ok(client.clone());
         }
@@ -151,6 +151,7 @@ impl Api {
         let config = Config {
             interface: "http",
             forwarded_for,
+            consistency: Consistency { asks_store, ..Consistency::default() },
             local: Local::Never,
             wait_timeout: Some(WAIT_TIMEOUT),
             on_wait: Some(Calls::observer()),

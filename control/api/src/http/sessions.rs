@@ -72,7 +72,7 @@ async fn create_session(
         _ => return Err(ApiError::invalid("send either a code or a token")),
     };
     let token = token.map_err(|message| ApiError::new(Status::Unauthenticated, message))?;
-    let caller = Caller { api, token, expires_ms: now_ms, address, limited_user: None };
+    let caller = Caller { api, token, expires_ms: now_ms, address, is_change: false, limited_user: None };
     let role = match caller.role().await {
         Err(error) if error.is_unauthenticated() => return Err(ApiError::new(Status::Unauthenticated, wrong)),
         role => role?,

@@ -86,10 +86,30 @@ fn connect_for(command: &Command, global: &GlobalArgs, addresses: &[String]) -> 
     // A transfer can last for hours without a call to a master.
     let stays_connected = matches!(command, Command::Cat(_) | Command::Head(_) | Command::Tail(_) | Command::Cp(_));
     let defaults = crate::command_config(global);
-    let config = Config { timeout, wait_timeout, on_wait, read_type, cached_listings, stays_connected, ..defaults };
+    let mut config = Config { timeout, wait_timeout, on_wait, read_type, cached_listings, stays_connected, ..defaults };
+    config.consistency.asks_store = changes_few_paths(command);
     let client = connect(global, config)?;
     url::check_addresses(&client, global, addresses)?;
     Ok(client)
+}
+
+/// Whether a command changes only a few paths, which are all on its command line. Such a command asks the store, because
+/// people often name a path that another program has just changed, and would not notice the time saved.
+fn changes_few_paths(command: &Command) -> bool {
+    const PATHS_MAX: usize = 32;
+    let is_local = |path: &String| !path.starts_with('/') && !path.starts_with(url::SCHEME);
+    let paths = match command {
+        // The sources of other copies are read as by any program.
+        Command::Cp(args) if !args.recursive && args.paths.iter().rev().skip(1).all(is_local) => &args.paths,
+        Command::Mv(args) => &args.paths,
+        Command::Rm(args) if !args.recursive => &args.paths,
+        Command::Mkdir(args) => &args.paths,
+        Command::Touch(args) => &args.paths,
+        Command::Chmod(args) if !args.targets.recursive => &args.targets.paths,
+        Command::Chown(args) if !args.targets.recursive => &args.targets.paths,
+        _ => return false,
+    };
+    paths.len() <= PATHS_MAX && !paths.iter().any(|path| path.contains(['*', '?', '[', '{']))
 }
 
 /// `client` connects. Commands that do not call it connect by themselves, if they need a cluster.

@@ -6,31 +6,14 @@
 
 use std::sync::Arc;
 
-use citius_wire::{NamespacePath, Serial, Status};
+use citius_wire::{NamespacePath, Status};
 
 use super::Resolver;
 use super::batch_cache::BatchCache;
 use super::resolve::ResolvedPath;
-use crate::callers::Principal;
 use crate::state::Overlay;
 use crate::stores::table::Mounted;
 use crate::view::{AgeLimit, Found};
-
-/// A CLI command that has sent this many requests is taken to be a bulk operation, which may rely on the cache.
-const COMMAND_REQUESTS_MAX: Serial = Serial(32);
-
-/// Chooses how old the metadata may be against which a change is validated. HTTP requests and the first requests of a CLI
-/// command bypass the cache. They tend to come from people, who often name a path that another program has just made, and
-/// would not notice the time saved.
-pub(crate) fn age_limit_of_change(principal: &Principal, serial: Serial, waits_for_store: bool) -> AgeLimit {
-    match principal.peer.login.interface.as_str() {
-        _ if principal.asks_store() => AgeLimit::Zero,
-        "http" => AgeLimit::Zero,
-        "cli" if serial < COMMAND_REQUESTS_MAX => AgeLimit::Zero,
-        _ if waits_for_store => AgeLimit::Recent,
-        _ => AgeLimit::OfMount,
-    }
-}
 
 impl Resolver {
     /// Asks the metadata cache what is at a path that the caller wants to create. Lists the parent directory first if

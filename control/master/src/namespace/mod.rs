@@ -26,7 +26,7 @@
 //! | `renamed` | keeps the cached blocks and the open readers of renamed files |
 //! | `outputs`, `inputs` | notice the readers of lineage outputs, and changes of their inputs |
 
-pub(crate) mod assumptions;
+mod assumptions;
 mod attributes;
 pub(crate) mod batch_cache;
 mod earlier_reads;

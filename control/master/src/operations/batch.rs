@@ -24,7 +24,6 @@ use crate::changes::intents::Actor;
 use crate::changes::on_files::sets_attributes;
 use crate::fault::FaultPoint;
 use crate::join::join_bounded;
-use crate::namespace::assumptions::age_limit_of_change;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
@@ -70,7 +69,7 @@ impl<'a> Item<'a> {
             Operation::SetAttributes { .. } => !self.principal.peer.login.is_async_through,
             _ => self.write_type() != Some(WriteType::AsyncThrough),
         };
-        age_limit_of_change(self.principal, self.caller.serial, waits_for_store)
+        AgeLimit::of_change(&self.principal.peer.login, waits_for_store)
     }
 
     fn actor<'u>(&self, user: Option<&'u str>) -> Actor<'u> {
