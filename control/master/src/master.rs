@@ -441,7 +441,7 @@ pub(crate) fn serving(config: &MasterConfig, counters: Arc<rpc::RpcCounters>) ->
     Arc::new(rpc::Serving {
         audit: config.audit.clone(),
         counters,
-        listing_starts: Default::default(),
+        scan_starts: Default::default(),
         pacer: Pacer::new(rpc_threads(config.rpc_threads)),
         idle_timeout: Duration::from_millis(config.rpc_idle_ms),
         background: Handle::current(),

@@ -5,12 +5,15 @@ use std::num::NonZeroUsize;
 
 use citius_wire::{Freshness, Login, is_in_staging_directory};
 use lru::LruCache;
+use parking_lot::Mutex;
 
 use crate::{Found, Source, SyncInterval, View};
 
 /// The greatest age of the cached metadata against which a change is checked, if its caller waits for the store anyway.
 const RECENT_MS: u64 = 4_000;
-/// The most scans in one table whose starts are remembered.
+/// The number of shards of [`ScanStarts`].
+const SHARDS: usize = 64;
+/// The most scans in one shard whose starts are remembered.
 const STARTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("it is not zero");
 
 /// The earliest time at which an answer may have been requested from the store. It does not move during a slow call.
@@ -68,14 +71,9 @@ impl AgeLimit {
     }
 
     /// The limit of a read that may name its freshness.
-    pub fn within(self, freshness: Option<Freshness>, starts: &mut ScanStarts, now_ms: u64) -> Self {
+    pub fn within(self, freshness: Option<Freshness>, starts: &ScanStarts, now_ms: u64) -> Self {
         let Some(freshness @ Freshness { age_ms, start_id, .. }) = freshness else { return self };
-        let start_ms = (start_id != 0).then(|| {
-            let start_ms = starts.0.get_or_insert_mut(start_id, || u64::MAX);
-            let known_ms = if let Self::Named { start_ms: Some(known_ms), .. } = self { known_ms } else { u64::MAX };
-            *start_ms = now_ms.saturating_sub(age_ms.into()).min(*start_ms).min(known_ms);
-            *start_ms
-        });
+        let start_ms = (start_id != 0).then(|| starts.earliest_ms(start_id, now_ms.saturating_sub(age_ms.into())));
         Self::Named { freshness, is_binding: matches!(self, Self::Named { is_binding: true, .. }), start_ms }
     }
 
@@ -101,11 +99,24 @@ impl AgeLimit {
 
 /// When some recent scans began, on the master's clock. A request names only an age, to which its way to the
 /// master adds. Without this, the listing that a scan has asked for would be too old for a slower request of that scan.
-pub struct ScanStarts(LruCache<u64, u64>);
+///
+/// All connections share one table, because the listings of one walk arrive on many. A request outside a scan takes no
+/// lock, and each scan has one shard, for which other scans seldom compete.
+pub struct ScanStarts([Mutex<LruCache<u64, u64>>; SHARDS]);
 
 impl Default for ScanStarts {
     fn default() -> Self {
-        Self(LruCache::sparse(STARTS_MAX))
+        Self(std::array::from_fn(|_| Mutex::new(LruCache::sparse(STARTS_MAX))))
+    }
+}
+
+impl ScanStarts {
+    /// Returns the earliest start that any request of a scan has named, including this one.
+    fn earliest_ms(&self, start_id: u64, named_ms: u64) -> u64 {
+        let mut shard = self.0[start_id as usize % SHARDS].lock();
+        let start_ms = shard.get_or_insert_mut(start_id, || named_ms);
+        *start_ms = named_ms.min(*start_ms);
+        *start_ms
     }
 }
 
@@ -264,21 +275,20 @@ mod tests {
 
     #[test]
     fn a_slower_request_of_a_scan_accepts_what_an_earlier_one_has_fetched() {
-        let mut starts = ScanStarts::default();
-        let mut since = |start_id, age_ms, now_ms| {
+        let starts = ScanStarts::default();
+        let since = |start_id, age_ms, now_ms| {
             let freshness = Freshness { age_ms, trusts_missing: true, scan_ms: 1_000, start_id };
-            Tolerance::new(Automatic, AgeLimit::Zero.within(Some(freshness), &mut starts, now_ms), now_ms + 5).since.0
+            Tolerance::new(Automatic, AgeLimit::Zero.within(Some(freshness), &starts, now_ms), now_ms + 5).since.0
         };
         assert_eq!([since(1, 0, 102), since(1, 50, 190), since(2, 50, 190), since(1, 99, 200)], [102, 102, 140, 101]);
         assert_eq!(since(1, 30_000, 60_000), 30_005, "no scan has answers that are older than that");
     }
 
     #[test]
-    fn a_connection_learns_the_start_of_a_scan_from_a_shared_table() {
+    fn a_connection_learns_the_start_of_a_scan_from_another_one() {
         let freshness = Some(Freshness { age_ms: 0, trusts_missing: true, scan_ms: 1_000, start_id: 1 });
-        let (mut shared, mut own) = (ScanStarts::default(), ScanStarts::default());
-        let first = AgeLimit::Zero.within(freshness, &mut shared, 100);
-        assert_eq!(AgeLimit::Zero.within(freshness, &mut shared, 105).within(freshness, &mut own, 105), first);
-        assert_eq!(AgeLimit::Zero.within(freshness, &mut own, 110), first);
+        let starts = ScanStarts::default();
+        let first = std::thread::scope(|scope| scope.spawn(|| AgeLimit::Zero.within(freshness, &starts, 100)).join());
+        assert_eq!(AgeLimit::Zero.within(freshness, &starts, 105), first.unwrap());
     }
 }

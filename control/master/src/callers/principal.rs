@@ -103,7 +103,7 @@ impl Principal {
     }
 
     /// The sender of a request that may name its freshness.
-    pub(crate) fn within(self, freshness: Option<Freshness>, starts: &mut ScanStarts, now_ms: u64) -> Self {
+    pub(crate) fn within(self, freshness: Option<Freshness>, starts: &ScanStarts, now_ms: u64) -> Self {
         Self { age_limit: self.age_limit.within(freshness, starts, now_ms), ..self }
     }
 

@@ -75,7 +75,7 @@ impl Reader {
     pub(crate) fn try_answer(
         &self,
         principal: &Principal,
-        (last, starts): (&mut LastDirectory, &mut ScanStarts),
+        (last, starts): (&mut LastDirectory, &ScanStarts),
         batch: &ArchivedBatch,
         now_ms: u64,
         results: &mut Vec<Result<Outcome, Failure>>,

@@ -36,7 +36,6 @@ use crate::member::{Member, transport};
 use crate::namespace::last_directory::LastDirectory;
 use crate::service::Service;
 use crate::standby::Gate;
-use crate::view::ScanStarts;
 
 /// The longest frame that a master accepts: its requests have no payload.
 const REQUEST_BYTES_MAX: usize = PRELUDE_BYTES + HEADER_BYTES_MAX;
@@ -356,7 +355,6 @@ struct Dispatcher<'a> {
     /// The user of the connection, as checked when the last frames were read.
     principal: Result<Principal, Failure>,
     last_directory: LastDirectory,
-    scan_starts: ScanStarts,
     serving: &'a Arc<Serving>,
     service: Arc<Service>,
     gate: Option<Gate>,
@@ -381,7 +379,6 @@ impl<'a> Dispatcher<'a> {
         Self {
             principal: service.leader.principal_of(&peer),
             last_directory: LastDirectory::default(),
-            scan_starts: ScanStarts::default(),
             peer,
             serving,
             service,
@@ -485,9 +482,7 @@ impl<'a> Dispatcher<'a> {
                 let gate = |gate: &Gate, leader: &Leader, user: &User| gate.admit_listing(leader, user, &list.path);
                 let admitted = self.admit(head, &mut std::iter::once(Rule::of_listing(&list.path)), gate);
                 if let Some(principal) = admitted {
-                    // The listings of one walk arrive on many connections, each after another delay.
-                    let principal = principal.within(list.freshness, &mut self.serving.listing_starts.lock(), now_ms);
-                    let principal = principal.within(list.freshness, &mut self.scan_starts, now_ms);
+                    let principal = principal.within(list.freshness, &self.serving.scan_starts, now_ms);
                     self.defer(head, DeferredRequest::List(principal, list));
                 }
             }
@@ -519,7 +514,7 @@ impl<'a> Dispatcher<'a> {
         let try_answer = |principal: &Principal| {
             self.service.reader.try_answer(
                 principal,
-                (&mut self.last_directory, &mut self.scan_starts),
+                (&mut self.last_directory, &self.serving.scan_starts),
                 batch,
                 now_ms,
                 results,
@@ -531,7 +526,7 @@ impl<'a> Dispatcher<'a> {
             let gate = |gate: &Gate, leader: &Leader, user: &User| gate.admit_batch(leader, user, &batch.operations);
             let admitted = self.admit(head, &mut batch.operations.iter().map(citius_wire::Operation::rule), gate);
             if let Some(principal) = admitted {
-                let principal = principal.within(batch.freshness(), &mut self.scan_starts, now_ms);
+                let principal = principal.within(batch.freshness(), &self.serving.scan_starts, now_ms);
                 self.defer(head, DeferredRequest::Batch(principal, batch));
             }
             return Ok(());

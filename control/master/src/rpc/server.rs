@@ -66,7 +66,7 @@ pub(crate) struct Serving {
     pub(crate) audit: Option<Arc<crate::AuditLog>>,
     pub(crate) counters: Arc<RpcCounters>,
     pub(crate) pacer: Pacer,
-    pub(crate) listing_starts: parking_lot::Mutex<crate::view::ScanStarts>,
+    pub(crate) scan_starts: crate::view::ScanStarts,
     /// How long a connection may be idle.
     pub(crate) idle_timeout: Duration,
     /// The runtime for requests that cannot be answered from memory.

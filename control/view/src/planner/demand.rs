@@ -425,7 +425,7 @@ mod tests {
         let freshness = Freshness { age_ms: (now_ms - since_ms) as u32, trusts_missing: true, scan_ms, start_id: 0 };
         Tolerance::new(
             SyncInterval::Automatic,
-            AgeLimit::Zero.within(Some(freshness), &mut ScanStarts::default(), now_ms),
+            AgeLimit::Zero.within(Some(freshness), &ScanStarts::default(), now_ms),
             now_ms,
         )
     }
