@@ -16,15 +16,11 @@ pub enum FaultPoint {
 
 /// Decides at each crash point whether the master crashes there: the current operation then stops for good.
 #[derive(Clone)]
-pub struct FaultHook(Arc<dyn Fn(FaultPoint) -> bool + Send + Sync>);
+pub struct FaultHook(pub(crate) Arc<dyn Fn(FaultPoint) -> bool + Send + Sync>);
 
 impl FaultHook {
     /// A hook that crashes the master where `decide` returns true.
     pub fn new(decide: impl Fn(FaultPoint) -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(decide))
-    }
-
-    pub(crate) fn should_crash(&self, point: FaultPoint) -> bool {
-        (self.0)(point)
     }
 }

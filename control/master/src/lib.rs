@@ -24,6 +24,7 @@
 //! | `stored_attributes` | loads and stores the attributes that buckets keep |
 //! | `leader` | proposes log entries during one term, and updates in-memory tables as they are applied |
 //! | `stores`, `callers`, `path_locks` | the open under-stores; the senders of requests; locks on paths |
+//! | `part` | the macro that declares a part of the service |
 //! | `log` | gives a service its state: the replicated one, or the snapshot of a standby |
 //! | `state_machine` | decodes commands and applies them to the state |
 //! | `failure`, `fault`, `join` | errors as wire types; crash points for tests; a bounded join of futures |
@@ -60,6 +61,7 @@ mod member;
 mod mounts;
 mod namespace;
 mod operations;
+mod part;
 mod path_locks;
 mod rpc;
 mod schedule;

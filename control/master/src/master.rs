@@ -31,11 +31,11 @@ use crate::member::{Member, Term, join};
 use crate::raft::Raft;
 use crate::rpc::RpcServer;
 use crate::service::Service;
-use crate::state::{Change, LOG_FORMAT, MountOptions, MountSpec};
+use crate::state::{Change, LOG_FORMAT, MountSpec};
 use crate::state_machine::StateMachine;
 use crate::stores::keyring::Keyring;
-use crate::stores::table::{HOME_ROOT, check_options, folder_of, open_checked, resolve_home_root, store_spec};
-use crate::view::{CACHE_BYTES_DEFAULT, SyncInterval};
+use crate::stores::table::{HOME_ROOT, folder_of, mount_spec, open_checked, resolve_home_root, store_spec};
+use crate::view::CACHE_BYTES_DEFAULT;
 use crate::{home, http, raft, rpc};
 
 /// Default writer lease: a write is aborted if its client is silent for this long.
@@ -605,14 +605,13 @@ pub(crate) fn root_spec(config: &MasterConfig, home_root: &str) -> Result<MountS
     let in_home = || RootSpec { uri: HOME_ROOT.to_owned(), options: Vec::new(), sync_interval_ms: None };
     let spec = config.root.clone().unwrap_or_else(in_home);
     let uri = citius_understore::with_lowercase_scheme(&spec.uri).into_owned();
-    let sync_interval_ms = SyncInterval::logged_ms(spec.sync_interval_ms, resolve_home_root(&uri, home_root));
-    SyncInterval::from_ms(sync_interval_ms).map_err(Error::Refused)?;
+
     if uri == SCRATCH_URI {
         let text = "the root cannot be a scratch directory: add one with `citius mount add /kv scratch: --size SIZE`";
         return Err(Error::Refused(Failure::invalid(text)));
     }
-    check_options(&uri, &spec.options).map_err(Error::Refused)?;
-    Ok(MountSpec { uri, options: MountOptions(spec.options), read_only: false, sync_interval_ms })
+    let checked = mount_spec(resolve_home_root(&uri, home_root), spec.options, false, spec.sync_interval_ms);
+    Ok(MountSpec { uri, ..checked.map_err(Error::Refused)? })
 }
 
 /// Creates the cluster at the first start. Later, checks that the configured root is the one it was created with.

@@ -39,14 +39,14 @@ impl Service {
     pub(crate) fn new(leader: Leader, addresses: Addresses) -> Arc<Self> {
         // The main service and the scratch service share one table of directory modification times, because the main
         // service serves the root of a scratch directory and the scratch service its children.
-        let times = Arc::default();
-        let scratch = Self::assemble(leader.for_scratch(), addresses.clone(), &times, None);
-        Self::assemble(leader, addresses, &times, Some(scratch))
+        let (addresses, times) = (Arc::new(addresses), Arc::default());
+        let scratch = Self::assemble(leader.for_scratch(), &addresses, &times, None);
+        Self::assemble(leader, &addresses, &times, Some(scratch))
     }
 
     fn assemble(
         leader: Leader,
-        addresses: Addresses,
+        addresses: &Arc<Addresses>,
         times: &Arc<DirectoryTimes>,
         scratch: Option<Arc<Self>>,
     ) -> Arc<Self> {

@@ -233,8 +233,8 @@ impl Gate {
         let Freshness { asked_at, age, .. } = *self.snapshot.freshness.lock();
         let age_max = mounted.fallback_max.or(state.users().has_added().then_some(RIGHTS_AGE_MAX_DEFAULT));
         // The snapshot may lack the newest files, so a user needs the store to say whose they are.
-        let store_has_rights = mount.has_folder_permissions()
-            || mounted.stores_attributes() && mounted.open().is_some_and(|store| store.bucket().is_some());
+        let store_has_rights =
+            mount.has_folder_permissions() || mounted.stores_attributes() && mounted.bucket().is_some();
         state.has_fallback(mount)
             && (self.can_use)(mount.id)
             && age_max.is_none_or(|age_max| age + asked_at.elapsed() < age_max)

@@ -225,10 +225,8 @@ impl State {
             Change::MountSet { path, options, read_only, sync_interval_ms } => {
                 self.mount_set(path, options, *read_only, *sync_interval_ms)?
             }
-            Change::Register { member, backing, memory_bytes } => {
-                let member = member.clone();
-                let backing = backing.clone();
-                let memory_bytes = *memory_bytes;
+            &Change::Register { ref member, ref backing, memory_bytes } => {
+                let (member, backing) = (member.clone(), backing.clone());
                 self.register(Worker { member, backing, memory_bytes, live: true, changed_ms: now_ms })?
             }
             Change::WorkerGone { worker, incarnation } => {
@@ -312,7 +310,8 @@ impl State {
         self.reservations.validate(&self.files);
         self.sessions.validate();
         self.in_flight().validate_links();
-        self.validate_pending();
+        self.tree().validate_pending(&self.backlog);
+        self.in_flight().validate_backlog(&self.workers);
         self.catalogs.validate(&self.mounts);
         self.erasures.validate(&self.mounts);
         self.write_leases.validate();

@@ -251,6 +251,11 @@ impl<'a> Tree<'a> {
     pub(crate) fn complete_file_at(self, inode: Inode) -> Option<WrittenFile> {
         self.namespace.links(inode).file.map(|slot| self.files.get(slot))
     }
+
+    /// Whether a file is being written at a path.
+    pub fn has_writer(self, path: &NamespacePath) -> bool {
+        self.resolve(path).is_ok_and(|found| found.writer.is_some())
+    }
 }
 
 impl State {

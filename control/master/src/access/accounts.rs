@@ -101,8 +101,7 @@ impl Access {
     }
 
     fn new_token(&self, user: String, note: String, lifetime_ms: Option<u64>) -> Result<TokenInfo, Failure> {
-        let mut id = TokenId([0; 8]);
-        getrandom::fill(&mut id.0).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
+        let id = TokenId(crate::stores::keyring::random()?);
         // The lifetime is capped at about 2,000 years, so that the expiry can still be shown as a date.
         let expires_ms = lifetime_ms.map(|lifetime_ms| self.leader.now_ms() + lifetime_ms.min(1 << 46));
         Ok(TokenInfo { id, user, note, expires_ms })

@@ -19,27 +19,15 @@ mod checks;
 mod hidden_directories;
 pub(crate) mod names;
 
-use std::sync::Arc;
-
 use crate::leader::Leader;
 use crate::namespace::recent_mkdirs::RecentMkdirs;
 use crate::namespace::{Reader, Resolver};
+use crate::part::part;
 
-/// Checks rights, and manages users.
-pub(crate) struct Access {
-    leader: Arc<Leader>,
-    resolver: Arc<Resolver>,
-    reader: Arc<Reader>,
-    recent_claims: RecentMkdirs,
-}
-
-impl Access {
-    pub(crate) fn new(leader: &Arc<Leader>, resolver: &Arc<Resolver>, reader: &Arc<Reader>) -> Arc<Self> {
-        Arc::new(Self {
-            leader: Arc::clone(leader),
-            resolver: Arc::clone(resolver),
-            reader: Arc::clone(reader),
-            recent_claims: RecentMkdirs::default(),
-        })
+part! {
+    /// Checks rights, and manages users.
+    pub(crate) struct Access {
+        uses { leader: Leader, resolver: Resolver, reader: Reader }
+        recent_claims: RecentMkdirs,
     }
 }

@@ -7,21 +7,19 @@
 use std::sync::Arc;
 
 use citius_wire::{
-    Attributes, EntryKind, Failure, List, ListPage, NamespacePath, Permissions, READ, SEARCH, Status, User, WRITE,
+    Attributes, EntryKind, Failure, ListPage, NamespacePath, Permissions, READ, SEARCH, Status, User, WRITE,
 };
 
 use super::Access;
 use super::checks::check_owners;
 use super::hidden_directories::PathUse;
-use crate::callers::{Links, Parts};
-use crate::leader::Leader;
+use crate::callers::Links;
 use crate::namespace::batch_cache::BatchCache;
-use crate::namespace::listing::PageSink;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{AccessChange, Stores};
 use crate::stored_attributes::Use;
 use crate::stores::table::Mounted;
-use crate::view::{AgeLimit, Found};
+use crate::view::Found;
 
 /// A name that was just found missing, and is about to be created.
 #[derive(Clone, Copy)]
@@ -122,7 +120,10 @@ impl Access {
             self.leader.state(|state| state.pending().check_caught_up(path))?;
         }
         let is_taken = is_secret && self.resolver.stat_uncached(mounted, path).await? != Found::Nothing;
-        if is_taken || self.has_writer(path) || self.leader.state(|state| state.metadata().is_awaited_directory(path)) {
+        if is_taken
+            || self.leader.has_writer(path)
+            || self.leader.state(|state| state.metadata().is_awaited_directory(path))
+        {
             let message = format!("another client or program is writing {path}: try again when it is done");
             return Err(Failure::new(Status::FileBusy, message));
         }
@@ -161,12 +162,8 @@ impl Access {
         self.leader.propose_each(changes).await
     }
 
-    fn has_writer(&self, path: &NamespacePath) -> bool {
-        self.leader.state(|state| state.tree().resolve(path).is_ok_and(|found| found.writer.is_some()))
-    }
-
     async fn is_free(&self, path: &NamespacePath) -> Result<bool, Failure> {
-        Ok(matches!(self.resolver.resolve_uncached(path).await?.entry, PathEntry::Missing) && !self.has_writer(path))
+        Ok(self.resolver.is_missing(path).await? && !self.leader.has_writer(path))
     }
 
     /// Checks that a user could write a file now, for work that will do so later.
@@ -208,15 +205,26 @@ impl Access {
         }
         // The tree must be listed to check it. The replicated state has only the paths with explicit permissions, and
         // does not know which of them are directories.
-        let mut tree = TreeCheck { leader: &self.leader, user, directory: path.clone(), pending: vec![path.clone()] };
-        while let Some(directory) = tree.pending.pop() {
+        let mut pending = vec![path.clone()];
+        while let Some(directory) = pending.pop() {
             self.check_hidden_directory(directory.as_str(), PathUse::ReadOrRemove)?;
             self.resolver.read_real_modes(user, &[directory.as_str()]).await?;
-            let list = List { path: directory.to_string(), ..List::default() };
-            tree.directory = directory;
-            match self.reader.list((list, AgeLimit::Zero), Parts::Shown, Links::Followed, &mut tree).await {
+            let check = |page: ListPage| {
+                self.leader.rights(|rights| {
+                    if !page.entries.is_empty() || page.unnameable > 0 {
+                        rights.check_rights(user, &directory, READ | WRITE | SEARCH)?;
+                    }
+                    page.entries.into_iter().try_for_each(|entry| {
+                        let path = directory.join(&entry.path)?;
+                        rights
+                            .check_unlink(user, &path)
+                            .map(|()| pending.extend((entry.kind == EntryKind::Directory).then_some(path)))
+                    })
+                })
+            };
+            match self.reader.list_uncached(&directory, Links::Followed, check).await {
                 Err(failure) if failure.status == Status::NotFound => {}
-                last => tree.page(last?).await?,
+                checked => checked?,
             }
         }
         Ok(())
@@ -284,30 +292,5 @@ impl Access {
             }
             _ => Ok(()),
         }
-    }
-}
-
-/// Checks, one directory listing at a time, that a user may delete everything in a tree.
-struct TreeCheck<'a> {
-    leader: &'a Leader,
-    user: &'a User,
-    /// The directory that is being listed.
-    directory: NamespacePath,
-    pending: Vec<NamespacePath>,
-}
-
-impl PageSink for TreeCheck<'_> {
-    async fn page(&mut self, page: ListPage) -> Result<(), Failure> {
-        self.leader.rights(|rights| {
-            if !page.entries.is_empty() || page.unnameable > 0 {
-                rights.check_rights(self.user, &self.directory, READ | WRITE | SEARCH)?;
-            }
-            for entry in page.entries {
-                let path = self.directory.join(&entry.path)?;
-                rights.check_unlink(self.user, &path)?;
-                self.pending.extend((entry.kind == EntryKind::Directory).then_some(path));
-            }
-            Ok(())
-        })
     }
 }

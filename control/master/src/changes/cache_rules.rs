@@ -6,14 +6,14 @@
 use citius_wire::{CacheRuleInfo, Failure, NamespacePath, Status};
 
 use super::Settings;
-use crate::namespace::resolve::{PathEntry, not_found};
+use crate::namespace::resolve::PathEntry;
 use crate::state::Change;
 use crate::view::AgeLimit;
 
 impl Settings {
     pub(crate) async fn prepare_set_pinned(&self, path: &NamespacePath, is_pinned: bool) -> Result<Change, Failure> {
-        if is_pinned && matches!(self.resolver.resolve_uncached(path).await?.entry, PathEntry::Missing) {
-            return Err(not_found(path));
+        if is_pinned {
+            self.resolver.resolve_existing(path).await?;
         }
         Ok(Change::SetPinned { path: path.as_str().to_owned(), is_pinned })
     }

@@ -46,7 +46,7 @@ impl Intents {
         let is_meant = if top == *path {
             new == Creation::PlainDirectory && !principal.makes_parents_one_by_one()
         } else {
-            !matches!(Box::pin(self.resolver.resolve_uncached(&top)).await?.entry, PathEntry::Missing)
+            !Box::pin(self.resolver.is_missing(&top)).await?
         };
         if is_meant {
             return Ok(());

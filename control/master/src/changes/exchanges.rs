@@ -14,7 +14,6 @@ use super::intents::Actor;
 use crate::callers::Links;
 use crate::fault::FaultPoint;
 use crate::namespace::batch_cache::BatchCache;
-use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Caller, Change, Exchange, ExchangeChange, IntentId, Reply, State};
 use crate::stored_attributes::Use;
@@ -26,15 +25,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Intents {
     pub(crate) async fn prepare_exchange(&self, user: &User, paths: [&String; 2]) -> Result<Change, Failure> {
-        for path in paths {
-            let path = NamespacePath::parse(path)?;
-            let resolved = self.resolver.resolve_uncached(&path).await?.seen_with(Links::Seen);
-            if matches!(resolved.entry, PathEntry::Missing) {
-                return Err(not_found(&path));
-            }
-            resolved.mounted.check_writable(&path)?;
-        }
         let [one, other] = [NamespacePath::parse(paths[0])?, NamespacePath::parse(paths[1])?];
+        for path in [&one, &other] {
+            self.resolver.resolve_existing(path).await?.mounted.check_writable(path)?;
+        }
         self.access.keep_permissions(user, &one, &other).await?;
         self.access.keep_permissions(user, &other, &one).await?;
         Ok(Change::Exchange(Box::new(ExchangeChange::Begin(paths.map(String::clone)))))

@@ -24,7 +24,7 @@ use crate::stores::table::Mounted;
 
 /// Returns the bucket of a mount, if the caller changes only the keys that it names there.
 pub(crate) fn bucket_of_keys<'a>(principal: &Principal, mounted: &'a Mounted) -> Option<&'a dyn Bucket> {
-    if principal.is_s3_endpoint() { mounted.open()?.bucket() } else { None }
+    if principal.is_s3_endpoint() { mounted.bucket() } else { None }
 }
 
 impl Intents {

@@ -31,7 +31,7 @@ use crate::join::join_bounded;
 use crate::namespace::pending_intents::unknown_result;
 use crate::namespace::renamed::RenameStart;
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
-use crate::state::{Action, BucketChange, Change, Command, CopiedFile, Intent, IntentId, Upload};
+use crate::state::{Action, BucketChange, Change, CopiedFile, Intent, IntentId, Upload};
 use crate::stores::table::Mounted;
 use crate::view::{AgeLimit, Found, FoundFile, StoreWait};
 
@@ -111,14 +111,14 @@ impl Intents {
         if self.leader.crashes_at(FaultPoint::IntentActed) {
             return crash(ids.len(), guard);
         }
-        let done = |intent, result| Command { caller: None, change: Change::IntentDone { intent, result } };
+        let done = |intent, result| Change::IntentDone { intent, result };
         let finished = ids.iter().zip(&attempts).filter_map(|(id, attempt)| match attempt {
             Attempt::Finished(result) => Some(done(*id, result.clone())),
             Attempt::Copied(..) => Some(done(*id, Ok(()))),
             Attempt::Ended(_) | Attempt::Retry(_) => None,
         });
-        let commands: Vec<_> = finished.chain(attempts.iter().flat_map(stamp_commands)).collect();
-        let mut logged = self.leader.propose_all(&commands).await.into_iter();
+        let changes = finished.chain(attempts.iter().flat_map(stamp_changes)).collect();
+        let mut logged = self.leader.propose_own(changes).await.into_iter();
         let mut results = Vec::with_capacity(ids.len());
         let mut retried = Vec::new();
         for ((id, fence), attempt) in ids.into_iter().zip(fences).zip(attempts) {
@@ -318,7 +318,7 @@ impl Intents {
             Ok(ChangedScope::Unknown) => {
                 Attempt::Finished(Err(Failure::new(Status::UnderStore, unknown_result(&cause()).message)))
             }
-            Ok(_) if !copied.is_empty() && self.leader.state(|state| state.entries().is_bucket(intent.mount)) => {
+            Ok(_) if !copied.is_empty() && self.leader.is_bucket(intent.mount) => {
                 Attempt::Copied(intent.mount, copied.iter().map(|file| copied_file(&intent, file)).collect())
             }
             Ok(ChangedScope::Name | ChangedScope::Tree) => Attempt::Finished(Ok(())),
@@ -397,7 +397,7 @@ impl Intents {
                 files.extend(self.resolver.view.cache.changed_under(intent.mount, path));
             }
             self.resolver.view.changed(intent.mount, path, left.take());
-            if !self.leader.state(|state| state.entries().is_bucket(intent.mount)) {
+            if !self.leader.is_bucket(intent.mount) {
                 self.resolver.note_changed_entry(intent.mount, path);
             }
         }
@@ -416,10 +416,10 @@ fn copied_file(intent: &Intent, MovedFile { suffix, source, source_mtime_ms, cop
 
 /// Builds the log commands that preserve the modification times of files that a rename has copied. They are logged
 /// after the rename's `IntentDone`.
-fn stamp_commands(attempt: &Attempt) -> Vec<Command> {
+fn stamp_changes(attempt: &Attempt) -> Vec<Change> {
     let Attempt::Copied(mount, files) = attempt else { return Vec::new() };
     let change = |files: &[CopiedFile]| Change::Bucket(*mount, Box::new(BucketChange::Copied(files.to_vec())));
-    files.chunks(COPIED_FILES_MAX).map(|files| Command { caller: None, change: change(files) }).collect()
+    files.chunks(COPIED_FILES_MAX).map(change).collect()
 }
 
 /// Returns how much an error counts towards the retry limit [`FAILURES_MAX`]. An error counts only if the store passes

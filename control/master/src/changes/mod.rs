@@ -31,53 +31,27 @@ mod store_change;
 mod ttls;
 mod uploads;
 
-use std::sync::Arc;
-
 use crate::access::Access;
 use crate::leader::Leader;
 use crate::namespace::recent_mkdirs::RecentMkdirs;
 use crate::namespace::{Reader, Resolver};
+use crate::part::part;
 use new_parents::NewParents;
 use uploads::AwaitedUploads;
 
-/// Makes, deletes and renames files and directories.
-pub(crate) struct Intents {
-    leader: Arc<Leader>,
-    resolver: Arc<Resolver>,
-    reader: Arc<Reader>,
-    access: Arc<Access>,
-    recent_mkdirs: RecentMkdirs,
-    new_parents: NewParents,
-    pub(crate) awaited_uploads: AwaitedUploads,
-}
-
-impl Intents {
-    pub(crate) fn new(
-        leader: &Arc<Leader>,
-        resolver: &Arc<Resolver>,
-        reader: &Arc<Reader>,
-        access: &Arc<Access>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            leader: Arc::clone(leader),
-            resolver: Arc::clone(resolver),
-            reader: Arc::clone(reader),
-            access: Arc::clone(access),
-            recent_mkdirs: RecentMkdirs::default(),
-            new_parents: NewParents::default(),
-            awaited_uploads: AwaitedUploads::default(),
-        })
+part! {
+    /// Makes, deletes and renames files and directories.
+    pub(crate) struct Intents {
+        uses { leader: Leader, resolver: Resolver, reader: Reader, access: Access }
+        recent_mkdirs: RecentMkdirs,
+        new_parents: NewParents,
+        pub(crate) awaited_uploads: AwaitedUploads,
     }
 }
 
-/// Changes the attributes, pins, quotas and TTLs of paths.
-pub(crate) struct Settings {
-    leader: Arc<Leader>,
-    resolver: Arc<Resolver>,
-}
-
-impl Settings {
-    pub(crate) fn new(leader: &Arc<Leader>, resolver: &Arc<Resolver>) -> Arc<Self> {
-        Arc::new(Self { leader: Arc::clone(leader), resolver: Arc::clone(resolver) })
+part! {
+    /// Changes the attributes, pins, quotas and TTLs of paths.
+    pub(crate) struct Settings {
+        uses { leader: Leader, resolver: Resolver }
     }
 }

@@ -1,7 +1,7 @@
 //! Handles S3-style object operations, such as conditional deletes and tags: validates changes against the under-store,
 //! and answers queries.
 
-use citius_understore::{Error as StoreError, VersionToken};
+use citius_understore::Error as StoreError;
 use citius_wire::{
     AccessKey, Expected, Failure, FileKey, IMPLIED_PROPERTY, NamespacePath, ObjectChange, ObjectOperation,
     ObjectOutcome, Outcome, Properties, Status, TAGS_PROPERTY, is_storage_property,
@@ -73,7 +73,7 @@ impl Intents {
         let path = NamespacePath::parse(operation.changed_path().expect("it is a delete"))?;
         // Check for an open write before reading the file's version. Closing a write can replace the version without
         // taking the path lock, so the version is stable only if no write was open beforehand.
-        let has_writer = self.leader.state(|state| state.tree().resolve(&path).map(|found| found.writer.is_some()))?;
+        let has_writer = self.leader.has_writer(&path);
         let resolved = self.resolver.resolve_uncached(&path).await?;
         let bucket = bucket_of_keys(principal, &resolved.mounted);
         // A prefix has vanished with its last key. Deleting it all the same drops its permissions, its time and the
@@ -131,15 +131,10 @@ impl Intents {
         path: &NamespacePath,
         seen: Option<FileKey>,
     ) -> Result<(), Failure> {
-        let has_writer = self.leader.state(|state| state.tree().resolve(path).map(|found| found.writer.is_some()))?;
+        let has_writer = self.leader.has_writer(path);
         let mut versions = Vec::from_iter(version_of(&resolved.entry, path)?);
         // In a folder, the delete of another hard link gives a file a new version.
-        if let (PathEntry::StoredFile(file), Some(store)) = (&resolved.entry, resolved.mounted.open()) {
-            let key_of = |token: &VersionToken| {
-                FileKey::of_version(resolved.mounted.id, resolved.store_path(path), token.as_bytes())
-            };
-            versions.extend(store.versions_like(&file.token).iter().map(key_of));
-        }
+        versions.extend(resolved.versions_of_content(path));
         let is_seen = |seen, found| {
             self.leader
                 .state(|state| state.write_outcomes().check_expected(Expected::Version(seen), Some(found)).is_ok())

@@ -97,7 +97,7 @@ impl Intents {
 
 /// Checks that the bucket can store the index that has the attributes of this path.
 fn check_index_of(mounted: &Mounted, path: &NamespacePath) -> Result<(), Failure> {
-    let Some(bucket) = mounted.open().and_then(|store| store.bucket()) else { return Ok(()) };
+    let Some(bucket) = mounted.bucket() else { return Ok(()) };
     let directory = mounted.store_path(path)?.parent();
     if !mounted.stores_attributes() || directory.is_none_or(|directory| bucket.can_have_attributes(&directory)) {
         return Ok(());

@@ -101,9 +101,7 @@ impl Intents {
     }
 
     fn checks_new_directories(&self, path: &NamespacePath) -> bool {
-        let mount = self.leader.state(|state| Some(state.tree().mount_of(path)?.id));
-        let mounted = mount.and_then(|mount| self.leader.stores.get(mount));
-        mounted.as_ref().and_then(|mounted| mounted.open()?.bucket()).is_some_and(Bucket::checks_new_directories)
+        self.leader.find_mount(path).is_ok_and(|mounted| mounted.bucket().is_some_and(Bucket::checks_new_directories))
     }
 
     /// Validates a hard link before it is logged. Fails with `Unsupported` unless the file is persisted in a

@@ -35,16 +35,15 @@ impl Settings {
 
     /// Removes the TTL of a path if nothing is there. The caller must hold no locks.
     pub(crate) async fn end_ttl_if_missing(&self, path: &NamespacePath) -> Result<(), Failure> {
-        let is_missing =
-            async || Ok::<_, Failure>(matches!(self.resolver.resolve_uncached(path).await?.entry, PathEntry::Missing));
-        if !is_missing().await? {
+        if !self.resolver.is_missing(path).await? {
             return Ok(());
         }
         // Check again under the path lock, which keeps clients from setting a new TTL between the check and the
         // removal.
         let request = [LockRequest { path: path.clone(), scope: LockScope::Name }];
         let _guard = self.resolver.wait_for_locks(path, self.resolver.locks.lock(&request)).await?;
-        if !self.leader.state(|state| state.metadata().has_settled_ttl(path)) || !is_missing().await? {
+        if !self.leader.state(|state| state.metadata().has_settled_ttl(path)) || !self.resolver.is_missing(path).await?
+        {
             return Ok(());
         }
         match self.leader.propose(None, JobChange::SetTtl(path.to_string(), None).into()).await {

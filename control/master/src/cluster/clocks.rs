@@ -23,8 +23,7 @@ const MACHINE_DIFFERENCE_MS_MAX: u64 = 5000;
 const STORE_DIFFERENCE_MS_MAX: u64 = 30_000;
 
 /// How far the wall clock of each worker was ahead of this master's, in milliseconds.
-#[derive(Default)]
-pub(crate) struct WorkerClocks(Mutex<BTreeMap<WorkerId, i64>>);
+pub(crate) type WorkerClocks = Mutex<BTreeMap<WorkerId, i64>>;
 
 /// The median of the masters' wall clocks.
 struct MedianClock {
@@ -81,7 +80,7 @@ impl Masters {
     }
 
     pub(crate) fn record_worker_clock(&self, worker: WorkerId, time_ms: u64) {
-        let mut workers = self.worker_clocks.0.lock();
+        let mut workers = self.worker_clocks.lock();
         workers.insert(worker, difference(time_ms, wall_ms()));
         self.leader.state(|state| workers.retain(|worker, _| state.workers().is_in_ring(*worker)));
     }
@@ -90,7 +89,7 @@ impl Masters {
         let masters = self.master_clocks().into_iter().filter_map(|(address, ahead_ms)| Some((address, ahead_ms?)));
         let mut machines: Vec<_> = masters.map(|(at, ahead_ms)| (format!("the master at {at}"), ahead_ms)).collect();
         let cluster_ms = median(machines.iter().map(|(_, ahead_ms)| *ahead_ms).collect());
-        let workers = self.worker_clocks.0.lock().clone();
+        let workers = self.worker_clocks.lock().clone();
         machines.extend(self.leader.current_ring().members.iter().filter_map(|member| {
             Some((format!("the worker at {}", member.data_address), *workers.get(&member.worker)?))
         }));

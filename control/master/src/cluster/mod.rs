@@ -31,6 +31,7 @@ use crate::flusher::Flusher;
 use crate::leader::{Addresses, Leader};
 use crate::mounts::Mounts;
 use crate::namespace::Resolver;
+use crate::part::part;
 
 use crate::writes::Writes;
 use activity::Activities;
@@ -41,69 +42,35 @@ use recovery::Recovering;
 use standbys::Standbys;
 pub(crate) use workers::Listening;
 
-/// The group of masters: its members, its clock, its backups and its recoveries.
-pub(crate) struct Masters {
-    leader: Arc<Leader>,
-    resolver: Arc<Resolver>,
-    /// Whether a disaster recovery was unfinished when this master became the leader.
-    began_recovering: bool,
-    recovering: Recovering,
-    backups: Arc<Backups>,
-    worker_clocks: WorkerClocks,
-}
-
-impl Masters {
-    pub(crate) fn new(leader: &Arc<Leader>, resolver: &Arc<Resolver>) -> Arc<Self> {
-        Arc::new(Self {
-            leader: Arc::clone(leader),
-            resolver: Arc::clone(resolver),
-            began_recovering: leader.state(|state| state.identity().is_recovering()),
-            recovering: Recovering::default(),
-            backups: Arc::default(),
-            worker_clocks: WorkerClocks::default(),
-        })
+part! {
+    /// The group of masters: its members, its clock, its backups and its recoveries.
+    pub(crate) struct Masters {
+        uses { leader: Leader, resolver: Resolver }
+        /// Whether a disaster recovery was unfinished when this master became the leader.
+        began_recovering: bool = leader.state(|state| state.identity().is_recovering()),
+        recovering: Recovering,
+        backups: Arc<Backups>,
+        worker_clocks: WorkerClocks,
     }
 }
 
-/// Registers workers, and reports on the whole cluster.
-pub(crate) struct Cluster {
-    leader: Arc<Leader>,
-    resolver: Arc<Resolver>,
-    mounts: Arc<Mounts>,
-    flusher: Arc<Flusher>,
-    writes: Arc<Writes>,
-    masters: Arc<Masters>,
-    addresses: Addresses,
-    pub(crate) interfaces: Mutex<Interfaces>,
-    pub(crate) activities: Mutex<Activities>,
-    pub(crate) standbys: Standbys,
-    /// A leader tries to hand over if it cannot reach a store or worker that another master can reach. If it has not
-    /// done so, this warning says why.
-    pub(crate) cut_off_warning: Mutex<Option<String>>,
-}
-
-impl Cluster {
-    pub(crate) fn new(
-        leader: &Arc<Leader>,
-        resolver: &Arc<Resolver>,
-        mounts: &Arc<Mounts>,
-        flusher: &Arc<Flusher>,
-        writes: &Arc<Writes>,
-        masters: &Arc<Masters>,
-        addresses: Addresses,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            leader: Arc::clone(leader),
-            resolver: Arc::clone(resolver),
-            mounts: Arc::clone(mounts),
-            flusher: Arc::clone(flusher),
-            writes: Arc::clone(writes),
-            masters: Arc::clone(masters),
-            addresses,
-            interfaces: Mutex::default(),
-            activities: Mutex::default(),
-            standbys: Standbys::new(leader),
-            cut_off_warning: Mutex::default(),
-        })
+part! {
+    /// Registers workers, and reports on the whole cluster.
+    pub(crate) struct Cluster {
+        uses {
+            leader: Leader,
+            resolver: Resolver,
+            mounts: Mounts,
+            flusher: Flusher,
+            writes: Writes,
+            masters: Masters,
+            addresses: Addresses,
+        }
+        pub(crate) interfaces: Mutex<Interfaces>,
+        pub(crate) activities: Mutex<Activities>,
+        pub(crate) standbys: Standbys = Standbys::new(leader),
+        /// A leader tries to hand over if it cannot reach a store or worker that another master can reach. If it has
+        /// not done so, this warning says why.
+        pub(crate) cut_off_warning: Mutex<Option<String>>,
     }
 }

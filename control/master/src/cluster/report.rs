@@ -16,7 +16,7 @@ use crate::leader::registry::LastSeen;
 use crate::leader::{Leader, RELEASE, wall_ms};
 use crate::mounts::access::some_of;
 use crate::state::{Presence, State};
-use crate::stores::table::{HOME_ROOT, Mounted};
+use crate::stores::table::Mounted;
 use crate::view::Fault;
 
 /// The most files that a status request checks for data loss. The number is limited because the state is locked during
@@ -182,7 +182,7 @@ impl Cluster {
         let reached = self.leader.stores.get(*mount).filter(|mounted| {
             mounted.open().is_some_and(|store| store.traffic().silence_reason().is_empty())
                 && !matches!(mounted.fault(), Some(Fault::CheckFails(_)))
-                && !self.mounts.is_in_home(mounted)
+                && !mounted.is_home_root
         });
         if let Some(faults) = reached.and_then(|mounted| self.mounts.describe_faults(&mounted, viewer)) {
             return Some(faults);
@@ -281,9 +281,7 @@ impl Cluster {
             traffic: Box::new(traffic),
             failure: None,
             inherits_permissions: self.leader.state(|state| state.users().inherits_permissions()),
-            is_default_root: self
-                .leader
-                .state(|state| state.mounts().get(mounted.id).is_some_and(|mount| mount.uri == HOME_ROOT)),
+            is_default_root: mounted.is_home_root,
             holds_back: self.flusher.can_hold_back(mounted),
             scratch: self
                 .leader

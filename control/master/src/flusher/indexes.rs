@@ -30,12 +30,11 @@ const RETRY_INTERVAL_MS: u64 = 5000;
 const WRITES_MAX: usize = 32;
 
 /// The directories with changed attributes, by mount.
-#[derive(Default)]
-pub(super) struct WaitingIndexes(BTreeMap<MountId, BTreeMap<String, Waiting>>);
+pub(super) type WaitingIndexes = BTreeMap<MountId, BTreeMap<String, Waiting>>;
 
 /// The timer of one index. Times use the Raft log's clock.
 #[derive(Default)]
-struct Waiting {
+pub(super) struct Waiting {
     last_change: u64,
     first_ms: u64,
     last_ms: u64,
@@ -91,7 +90,7 @@ impl Flusher {
             return due;
         }
         let now_ms = self.leader.now_ms();
-        let WaitingIndexes(by_mount) = &mut *self.waiting_indexes.lock();
+        let by_mount = &mut *self.waiting_indexes.lock();
         let mounts = self.leader.stores.all();
         let writable =
             Vec::from_iter(mounts.iter().filter(|mounted| mounted.open().is_some() && mounted.stores_attributes()));
@@ -123,7 +122,7 @@ impl Flusher {
         let written = self.resolver.stored.store_directory(mount, &directory).await;
         let ended_ms = self.leader.now_ms();
         let pause_ms = if written.is_ok() { PAUSE_FACTOR * (ended_ms - began_ms) } else { RETRY_INTERVAL_MS };
-        let WaitingIndexes(by_mount) = &mut *self.waiting_indexes.lock();
+        let by_mount = &mut *self.waiting_indexes.lock();
         let waiting = by_mount.entry(mount).or_default();
         if let Err(failure) = &written
             && waiting.values().all(|index| index.failure.is_none())
@@ -145,7 +144,7 @@ impl Flusher {
             let inner = state.mounts().iter().map(|mount| &mount.path).filter(|top| top.is_under(path) && *top != path);
             inner.chain([path]).cloned().collect()
         });
-        let stored = tops.iter().map(|top| self.resolver.stored.store_all(top, |unstored| unstored.last_urgent > 0));
+        let stored = tops.iter().map(|top| self.resolver.stored.store_all(top));
         Box::pin(futures::future::join_all(stored)).await.into_iter().collect()
     }
 
@@ -161,7 +160,7 @@ impl Flusher {
 
     /// Returns a warning for each mount with an index that cannot be read or written.
     pub(crate) fn index_warnings(&self, viewer: Viewer<'_>) -> Vec<String> {
-        let WaitingIndexes(by_mount) = &*self.waiting_indexes.lock();
+        let by_mount = &*self.waiting_indexes.lock();
         let warning = |state: &State, mount: MountId, top: &NamespacePath| {
             if let Some((_, reason)) = state.entries().unreadable_indexes(mount).next() {
                 let count = state.entries().unreadable_indexes(mount).count();

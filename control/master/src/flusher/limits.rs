@@ -80,7 +80,7 @@ impl Flusher {
     /// [`citius_wire::MountInfo::holds_back`]. This requires a bucket whose persist backlog is less than half full.
     pub(crate) fn can_hold_back(&self, mounted: &Mounted) -> bool {
         let (files, bytes) = self.leader.state(|state| state.backlog().size_of(mounted.id));
-        mounted.open().is_some_and(|store| store.bucket().is_some())
+        mounted.bucket().is_some()
             && files < BACKLOG_FILES_MAX / 2
             && bytes < self.leader.config.backlog_bytes_max / 2
             && !self.leader.state(|state| state.mounts().get(mounted.id).is_some_and(|mount| mount.is_write_through()))

@@ -14,8 +14,7 @@ const WAITING_MAX: usize = 1024;
 
 /// When each operation that waits to write a `_SUCCESS` file was first tried. Its retries then do not wait for files
 /// that were closed later.
-#[derive(Default)]
-pub(crate) struct WaitingMarkers(Mutex<BoundedLru<Caller, u64, WAITING_MAX>>);
+pub(crate) type WaitingMarkers = Mutex<BoundedLru<Caller, u64, WAITING_MAX>>;
 
 impl Flusher {
     /// Checks that a change does not put a `_SUCCESS` file into an under-store before the earlier files of its
@@ -28,7 +27,7 @@ impl Flusher {
     }
 
     fn check_marker(&self, caller: Caller, marker: &NamespacePath) -> Result<(), Failure> {
-        let asked_ms = *self.waiting_markers.0.lock().get_or_insert(caller, || self.leader.now_ms());
+        let asked_ms = *self.waiting_markers.lock().get_or_insert(caller, || self.leader.now_ms());
         let mut plan = self.plan.lock();
         self.leader.state(|state| {
             self.hasten_files(&mut plan, state, &state.in_flight().files_before(marker, asked_ms).collect::<Vec<_>>());
@@ -77,7 +76,9 @@ impl Flusher {
                 }
                 let [Ok(from), Ok(to)] = [from, to].map(|path| NamespacePath::parse(path)) else { return [None, None] };
                 let upload = self.leader.state(|state| {
-                    state.tree().file_at(&from).map(|_| state.upload_before_rename([&from, &to], versions, *must_store))
+                    state.tree().file_at(&from).map(|_| {
+                        state.metadata().upload_before_rename(state.backlog(), [&from, &to], versions, *must_store)
+                    })
                 });
                 match upload {
                     Some(Upload::ToSource) => [source, target],

@@ -30,6 +30,7 @@ use crate::leader::Leader;
 use crate::mounts::Mounts;
 use crate::namespace::Resolver;
 use crate::namespace::resolve::{PathEntry, not_found};
+use crate::part::part;
 use crate::state::{Change, State, WrittenFile};
 use indexes::WaitingIndexes;
 use markers::WaitingMarkers;
@@ -41,44 +42,23 @@ use status::BacklogScope;
 /// other files with their next heartbeat.
 const WAKING_FILES_MAX: usize = 1024;
 
-/// The leader's unreplicated knowledge of pending changes. Lock order: take these mutexes before the lock of the
-/// replicated state.
-pub(crate) struct Flusher {
-    leader: Arc<Leader>,
-    resolver: Arc<Resolver>,
-    intents: Arc<Intents>,
-    mounts: Arc<Mounts>,
-    pub(crate) plan: Mutex<Plan>,
-    /// A signal for each worker, which is notified when a program waits for a file that the worker should persist.
-    urgencies: Mutex<HashMap<WorkerId, Arc<Notify>>>,
-    /// Notified when a program waits for deferred changes.
-    names_awaited: Notify,
-    waiting_markers: WaitingMarkers,
-    waiting_indexes: Mutex<WaitingIndexes>,
-    directory_modes: DirectoryModes,
+part! {
+    /// The leader's unreplicated knowledge of pending changes. Lock order: take these mutexes before the lock of the
+    /// replicated state.
+    pub(crate) struct Flusher {
+        uses { leader: Leader, resolver: Resolver, intents: Intents, mounts: Mounts }
+        pub(crate) plan: Mutex<Plan>,
+        /// A signal for each worker, which is notified when a program waits for a file that the worker should persist.
+        urgencies: Mutex<HashMap<WorkerId, Arc<Notify>>>,
+        /// Notified when a program waits for deferred changes.
+        names_awaited: Notify,
+        waiting_markers: WaitingMarkers,
+        waiting_indexes: Mutex<WaitingIndexes>,
+        directory_modes: DirectoryModes,
+    }
 }
 
 impl Flusher {
-    pub(crate) fn new(
-        leader: &Arc<Leader>,
-        resolver: &Arc<Resolver>,
-        intents: &Arc<Intents>,
-        mounts: &Arc<Mounts>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            leader: Arc::clone(leader),
-            resolver: Arc::clone(resolver),
-            intents: Arc::clone(intents),
-            mounts: Arc::clone(mounts),
-            plan: Mutex::default(),
-            urgencies: Mutex::default(),
-            names_awaited: Notify::new(),
-            waiting_markers: WaitingMarkers::default(),
-            waiting_indexes: Mutex::default(),
-            directory_modes: DirectoryModes::default(),
-        })
-    }
-
     /// The background task. Uploads need none, because workers ask for them.
     pub(crate) async fn run(self: Arc<Self>) {
         tokio::join!(self.keep_flushing_names(), self.keep_flushing_indexes(), self.keep_hastening_renames());

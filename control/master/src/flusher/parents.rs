@@ -23,11 +23,10 @@ const DIRECTORIES_MAX: usize = 1 << 16;
 const LOOK_INTERVAL_MS: u64 = 5000;
 
 /// The modes of the directories in which files were recently created that are persisted later.
-#[derive(Default)]
-pub(super) struct DirectoryModes(Mutex<BoundedLru<NamespacePath, SeenMode, DIRECTORIES_MAX>>);
+pub(super) type DirectoryModes = Mutex<BoundedLru<NamespacePath, SeenMode, DIRECTORIES_MAX>>;
 
 #[derive(Default)]
-struct SeenMode {
+pub(super) struct SeenMode {
     mode: Option<u16>,
     next_look_ms: u64,
 }
@@ -47,7 +46,7 @@ impl Flusher {
         let parent = NamespacePath::parse(&create.path).ok().and_then(|path| path.parent());
         for directory in std::iter::successors(parent, NamespacePath::parent).take_while(|path| *path != mounted.path) {
             {
-                let mut modes = self.directory_modes.0.lock();
+                let mut modes = self.directory_modes.lock();
                 let seen = modes.get_or_insert_mut_ref(&directory, SeenMode::default);
                 if now_ms < seen.next_look_ms {
                     return;
@@ -56,7 +55,7 @@ impl Flusher {
             }
             let found = Box::pin(self.resolver.resolve(&directory, now_ms)).await;
             if let Some(mode) = found.ok().and_then(|found| found.entry.own()?.mode) {
-                self.directory_modes.0.lock().get_or_insert_mut(directory, SeenMode::default).mode = Some(mode);
+                self.directory_modes.lock().get_or_insert_mut(directory, SeenMode::default).mode = Some(mode);
             }
         }
     }
@@ -86,7 +85,7 @@ impl Flusher {
 
     async fn restore_rights(&self, mounted: &Mounted, directory: &StorePath) -> Result<(), Failure> {
         let path = mounted.namespace_path(directory.as_str())?;
-        let own_mode = self.directory_modes.0.lock().get(&path).and_then(|seen| seen.mode);
+        let own_mode = self.directory_modes.lock().get(&path).and_then(|seen| seen.mode);
         let rights =
             self.leader.state(|state| state.entries().rights_to_restore(mounted.id, directory.as_str(), own_mode));
         let rights = keep_settable(rights, mounted.kept_attributes());

@@ -11,7 +11,7 @@ use super::Flusher;
 use super::status::explained;
 use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::reading::{CAPABILITY_USER, unpersisted_origin};
-use crate::state::{Change, Command, State, WorkerIncarnation, WrittenFile};
+use crate::state::{Change, State, WorkerIncarnation, WrittenFile};
 
 /// The timeout of the long poll by which a worker learns that a client is waiting for a file to be persisted.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,12 +46,12 @@ impl Flusher {
             return;
         }
         let failure_of = |id| report.failed.iter().find(|(failed, _)| *failed == id).map(|(_, failure)| failure);
-        let commands = ended.iter().map(|&(_, attempt)| {
+        let changes = ended.iter().map(|&(_, attempt)| {
             let is_lost = failure_of(attempt).is_some_and(|failure| failure.status.exit_code() == ExitCode::Integrity);
-            Command { caller: None, change: Change::PersistFailed { attempt, is_lost } }
+            Change::PersistFailed { attempt, is_lost }
         });
         // Errors are ignored, because the worker's next report leads to the same commands.
-        self.leader.propose_all(&commands.collect::<Vec<_>>()).await;
+        self.leader.propose_own(changes.collect()).await;
         self.leader.recovery_needed.notify_one();
         for (file, failure) in ended.into_iter().filter_map(|(file, id)| Some((file, failure_of(id)?))) {
             let shown = self.leader.state(|state| explained(state, file, failure));
@@ -106,9 +106,8 @@ impl Flusher {
         };
         let keys = BatchCache::new(files.len(), self.leader.key_prefix());
         let ids = files.iter().map(|_| keys.new_file_key()).collect::<Result<Vec<_>, _>>()?;
-        let begin =
-            |(&file, &attempt)| Command { caller: None, change: Change::PersistBegin { file, attempt, publisher } };
-        self.leader.propose_all(&files.iter().zip(&ids).map(begin).collect::<Vec<_>>()).await;
+        let begin = |(&file, &attempt)| Change::PersistBegin { file, attempt, publisher };
+        self.leader.propose_own(files.iter().zip(&ids).map(begin).collect()).await;
         let jobs: Vec<_> = self.leader.state(|state| ids.iter().filter_map(|id| job(state, *id, now_ms)).collect());
         let latest = |job: PersistJob| PersistJob {
             replaces: job.replaces.map(|token| self.intents.latest_token(job.source.mount, token)),

@@ -1,7 +1,6 @@
 //! Keeps jobs from losing data. A job is checked when it is submitted, and each of its deletes is checked again while
 //! the affected paths are locked.
 
-use citius_understore::VersionToken;
 use citius_wire::{
     Failure, FileKey, JobKind, JobOperation, JobSpec, LinkEnd, Moved, NamespacePath, Status, TtlAction, shell_operand,
 };
@@ -72,9 +71,7 @@ impl Jobs {
         match operation {
             JobOperation::SetTtl(_, ttl) => {
                 if let Some(ttl) = ttl {
-                    if matches!(self.resolver.resolve_uncached(path).await?.entry, PathEntry::Missing) {
-                        return Err(not_found(path));
-                    }
+                    self.resolver.resolve_existing(path).await?;
                     self.settings.check_ttl_action(&[path.to_string()], ttl.action)?;
                     self.access.log_ttl_owner(principal, path, *ttl).await?;
                 }
@@ -132,17 +129,12 @@ impl Jobs {
         let copy = self.resolver.resolve_uncached(&to).await?;
         // Check for a writer before resolving the source. The source's path is locked, so no new write can begin, but a
         // write that is already open could still replace the file.
-        let has_writer =
-            self.leader.state(|state| state.tree().resolve(from).map(|resolution| resolution.writer.is_some()))?;
+        let has_writer = self.leader.has_writer(from);
         let source = self.resolver.resolve_uncached(from).await?;
         // In a local-folder under-store, the copy gets a new version when the move sets its permissions. So also accept
         // the other versions that the store knows to have the same content.
-        let has_content_of = |file: &FoundFile, version| {
-            let alike = copy.mounted.open().map(|store| store.versions_like(&file.token)).unwrap_or_default();
-            let version_of =
-                |token: &VersionToken| FileKey::of_version(copy.mounted.id, copy.store_path(&to), token.as_bytes());
-            file.version == version || alike.iter().any(|token| version_of(token) == version)
-        };
+        let has_content_of =
+            |file: &FoundFile, version| file.version == version || copy.versions_of_content(&to).contains(&version);
         match (moved.versions, &source.entry, &copy.entry) {
             (_, PathEntry::Missing, _) => return Ok(None),
             _ if has_writer => return kept(Status::FileBusy, "it is being written; move it again afterwards"),

@@ -167,6 +167,14 @@ impl Leader {
         }
     }
 
+    pub(crate) fn has_writer(&self, path: &NamespacePath) -> bool {
+        self.state(|state| state.tree().has_writer(path))
+    }
+
+    pub(crate) fn is_bucket(&self, mount: MountId) -> bool {
+        self.state(|state| state.entries().is_bucket(mount))
+    }
+
     /// Checks that reads are linearizable now.
     ///
     /// # Errors
@@ -202,8 +210,9 @@ impl Leader {
         if self.scope == Scope::Scratch {
             return self.apply_unlogged(&command);
         }
-        let _recalled = self.recall_for_changes(std::iter::once(&command.change), &[]).await;
-        self.log_learned(|state| state.learned_for(std::iter::once(&command.change))).await?;
+        let change = || std::iter::once(&command.change);
+        let _recalled = self.recall_for_changes(change(), &[]).await;
+        self.log_learned(|state| state.entries().learned_for(state.in_flight(), change())).await?;
         self.log.propose(&command).await.map_err(|error| failure::of_log(&error))?
     }
 
@@ -257,8 +266,12 @@ impl Leader {
 
     /// As [`Self::propose_all`], for changes that no client waits for by its request id. Returns the first failure.
     pub(crate) async fn propose_each(&self, changes: Vec<Change>) -> Result<(), Failure> {
-        let commands = Vec::from_iter(changes.into_iter().map(|change| Command { caller: None, change }));
-        self.propose_all(&commands).await.into_iter().try_for_each(|reply| reply.map(drop))
+        self.propose_own(changes).await.into_iter().try_for_each(|reply| reply.map(drop))
+    }
+
+    /// As [`Self::propose_each`], with one result for each change.
+    pub(crate) async fn propose_own(&self, changes: Vec<Change>) -> Vec<Result<Reply, Failure>> {
+        self.propose_all(&Vec::from_iter(changes.into_iter().map(|change| Command { caller: None, change }))).await
     }
 
     /// As [`Self::propose_all`], and logs these provisional creates before the commands.
@@ -266,10 +279,11 @@ impl Leader {
         let _recalled = self.recall_for_changes(commands.iter().map(|command| &command.change), creates).await;
         let first = Vec::from_iter(creates.iter().map(|create| create.command()));
         let changes = || first.iter().chain(commands).map(|command| &command.change);
-        let mut replies = match self.log_learned(|state| state.learned_for(changes())).await {
-            Ok(()) => self.append_all(encode_all(&first).chain(encode_all(commands))).await,
-            Err(failure) => vec![Err(failure); creates.len() + commands.len()],
-        };
+        let mut replies =
+            match self.log_learned(|state| state.entries().learned_for(state.in_flight(), changes())).await {
+                Ok(()) => self.append_all(encode_all(&first).chain(encode_all(commands))).await,
+                Err(failure) => vec![Err(failure); creates.len() + commands.len()],
+            };
         creates.iter().for_each(|create| self.remove_provisional(create));
         replies.drain(..creates.len());
         replies
@@ -411,7 +425,7 @@ impl Leader {
 
     /// Whether a test crashes the master at this point.
     pub(crate) fn crashes_at(&self, point: FaultPoint) -> bool {
-        self.config.fault.as_ref().is_some_and(|hook| hook.should_crash(point))
+        self.config.fault.as_ref().is_some_and(|hook| (hook.0)(point))
     }
 
     /// The time of day that users are shown, in milliseconds since 1970.

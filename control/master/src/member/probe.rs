@@ -21,13 +21,12 @@ const PROBES_MAX: usize = 64;
 
 /// The under-store clients that earlier probes have opened, by mount id and generation. They are reused, because a new
 /// client for each probe would leave ever more calls stuck on a hung file system.
-#[derive(Default)]
-pub(super) struct ProbeStores(Mutex<HashMap<(MountId, u64), Arc<dyn UnderStore>>>);
+pub(super) type ProbeStores = Mutex<HashMap<(MountId, u64), Arc<dyn UnderStore>>>;
 
 impl Member {
     /// The targets that fail, or do not answer within `time_allowed`.
     pub(crate) async fn unreached(&self, targets: Targets, time_allowed: Duration) -> Targets {
-        self.probe_stores.0.lock().retain(|(id, generation), _| {
+        self.probe_stores.lock().retain(|(id, generation), _| {
             self.raft.with_state(|machine| {
                 machine.state.mounts().get(*id).is_some_and(|mount| mount.generation == *generation)
             })
@@ -51,7 +50,7 @@ impl Member {
         let mount = self.raft.with_state(|machine| machine.state.mounts().get(id).cloned())?;
         let key = (id, mount.generation);
         // A store with an open circuit breaker is not reused, because it would report an outage that may be over.
-        let kept = self.probe_stores.0.lock().get(&key).cloned();
+        let kept = self.probe_stores.lock().get(&key).cloned();
         let kept = kept.filter(|store| store.traffic().totals().breaker == BreakerState::Closed);
         let probe = async {
             let store = match kept {
@@ -62,7 +61,7 @@ impl Member {
                     open_unchecked(self.config.under_stores, &spec, None).await.ok()?
                 }
             };
-            self.probe_stores.0.lock().insert(key, Arc::clone(&store));
+            self.probe_stores.lock().insert(key, Arc::clone(&store));
             store.check().await.ok()
         };
         timeout(time_allowed, probe).await.ok()?

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use super::Mounts;
 use crate::callers::Viewer;
 use crate::state::WorkerIncarnation;
-use crate::stores::table::{HOME_ROOT, Mounted};
+use crate::stores::table::Mounted;
 
 /// A new leader delays changes until most workers have confirmed that they see the same local-folder under-stores as
 /// the leader. This is the longest delay.
@@ -171,9 +171,7 @@ impl Mounts {
             || self.store_access.has_remote_workers && self.leader.started.elapsed() < FIRST_COMPARISONS_TIMEOUT;
         let is_compared = |mounted: &Mounted| {
             let count = self.store_access.table.lock().of(mounted.id).count();
-            mounted.folder().is_none()
-                || self.is_in_home(mounted)
-                || 2 * count > self.leader.current_ring().members.len()
+            mounted.folder().is_none() || mounted.is_home_root || 2 * count > self.leader.current_ring().members.len()
         };
         while is_early() && operations.iter().any(Operation::is_mutation) {
             if self.leader.stores.all().iter().all(|mounted| is_compared(mounted)) {
@@ -225,12 +223,6 @@ impl Mounts {
              there, which is noticed within seconds",
             mounted.path
         ))
-    }
-
-    /// Whether a mount is the default root: a folder in the master's home directory, which other hosts are not expected
-    /// to have.
-    pub(crate) fn is_in_home(&self, mounted: &Mounted) -> bool {
-        self.leader.state(|state| state.mounts().get(mounted.id).is_some_and(|mount| mount.uri == HOME_ROOT))
     }
 }
 

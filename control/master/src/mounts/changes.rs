@@ -188,7 +188,7 @@ impl Mounts {
     /// Writes the unsaved file attributes (such as owners and modes) of a mount to its bucket, before it is removed or
     /// becomes read-only.
     async fn store_attributes(&self, mount: &NamespacePath) -> Result<(), Failure> {
-        let stored = self.resolver.stored.store_all(mount, |unstored| unstored.last_urgent > 0);
+        let stored = self.resolver.stored.store_all(mount);
         let late = |_| Failure::new(Status::TimedOut, "the bucket does not take them in time");
         timeout(STORE_ATTRIBUTES_TIMEOUT, stored).await.map_err(late)?
     }

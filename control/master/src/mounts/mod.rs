@@ -15,34 +15,21 @@ mod events;
 mod health;
 mod indexes;
 
-use std::sync::Arc;
-
 use tokio::sync::RwLock;
 
 use crate::changes::Settings;
 use crate::leader::Leader;
 use crate::namespace::Resolver;
+use crate::part::part;
 use access::StoreAccess;
 
-/// Changes mounts, and watches their under-stores.
-pub(crate) struct Mounts {
-    leader: Arc<Leader>,
-    resolver: Arc<Resolver>,
-    settings: Arc<Settings>,
-    pub(crate) store_access: StoreAccess,
-    /// Keeps jobs from being submitted while a mount is added or removed. A mount change takes the write lock, and a
-    /// job submission the read lock.
-    pub(crate) changing: RwLock<()>,
-}
-
-impl Mounts {
-    pub(crate) fn new(leader: &Arc<Leader>, resolver: &Arc<Resolver>, settings: &Arc<Settings>) -> Arc<Self> {
-        Arc::new(Self {
-            leader: Arc::clone(leader),
-            resolver: Arc::clone(resolver),
-            settings: Arc::clone(settings),
-            store_access: leader.state(|state| StoreAccess::new(state.workers().ring())),
-            changing: RwLock::default(),
-        })
+part! {
+    /// Changes mounts, and watches their under-stores.
+    pub(crate) struct Mounts {
+        uses { leader: Leader, resolver: Resolver, settings: Settings }
+        pub(crate) store_access: StoreAccess = leader.state(|state| StoreAccess::new(state.workers().ring())),
+        /// Keeps jobs from being submitted while a mount is added or removed. A mount change takes the write lock, and
+        /// a job submission the read lock.
+        pub(crate) changing: RwLock<()>,
     }
 }

@@ -7,17 +7,15 @@
 //! Cost: none while no record is active. Otherwise a change in a folder takes one stat for each name of its path, and the
 //! end of a first run lists the inputs that are in folders.
 
-use citius_wire::{EntryKind, Failure, LineageId, List, ListPage, NamespacePath, Status, is_at_or_below};
+use citius_wire::{EntryKind, Failure, LineageId, NamespacePath, Status, is_at_or_below};
 
 use super::Reader;
-use super::listing::PageSink;
 use super::real_links::LastName;
 use super::resolve::PathEntry;
-use crate::callers::{Links, Parts};
+use crate::callers::Links;
 use crate::folders::{folder_of_store, real_path};
 use crate::state::{Change, Fate, LineageChange};
 use crate::stores::table::Mounted;
-use crate::view::AgeLimit;
 
 /// Where a mount's files are stored. If two servers have buckets of one name, a checkpoint merely comes early.
 fn location(mounted: &Mounted) -> Option<String> {
@@ -109,41 +107,29 @@ impl Reader {
     /// The first link at or below `top`, within its mount.
     async fn first_link_in(&self, top: NamespacePath) -> Result<Option<NamespacePath>, Failure> {
         let resolved = self.resolver.resolve(&top, self.leader.now_ms()).await?;
-        let link =
+        let mut link =
             self.leader.state(|state| state.metadata().first_link_in(resolved.mounted.id, resolved.store_path(&top)));
         let must_list = resolved.mounted.folder().is_some() && matches!(resolved.entry, PathEntry::Directory { .. });
-        let mut search = LinkSearch { directory: top.clone(), pending: Vec::from_iter(must_list.then_some(top)), link };
-        while search.link.is_none()
-            && let Some(directory) = search.pending.pop()
+        let mut pending = Vec::from_iter(must_list.then_some(top));
+        while link.is_none()
+            && let Some(directory) = pending.pop()
         {
-            let list = List { path: directory.to_string(), ..List::default() };
-            search.directory = directory;
-            match self.list((list, AgeLimit::Zero), Parts::Shown, Links::Seen, &mut search).await {
+            let listed = self.list_uncached(&directory, Links::Seen, |page| {
+                for entry in page.entries {
+                    if entry.own.link.is_some() {
+                        link = Some(directory.join(&entry.path)?);
+                    } else if entry.kind == EntryKind::Directory && !entry.is_mount {
+                        pending.push(directory.join(&entry.path)?);
+                    }
+                }
+                Ok(())
+            });
+            match listed.await {
                 // The command could not read it either.
                 Err(failure) if matches!(failure.status, Status::NotFound | Status::PermissionDenied) => {}
-                last => search.page(last?).await?,
+                listed => listed?,
             }
         }
-        Ok(search.link)
-    }
-}
-
-struct LinkSearch {
-    /// The directory that is being listed.
-    directory: NamespacePath,
-    pending: Vec<NamespacePath>,
-    link: Option<NamespacePath>,
-}
-
-impl PageSink for LinkSearch {
-    async fn page(&mut self, page: ListPage) -> Result<(), Failure> {
-        for entry in page.entries {
-            if entry.own.link.is_some() {
-                self.link = Some(self.directory.join(&entry.path)?);
-            } else if entry.kind == EntryKind::Directory && !entry.is_mount {
-                self.pending.push(self.directory.join(&entry.path)?);
-            }
-        }
-        Ok(())
+        Ok(link)
     }
 }

@@ -58,6 +58,12 @@ struct StoreCursor {
     unnameable: u64,
 }
 
+impl<F: FnMut(ListPage) -> Result<(), Failure> + Send> PageSink for F {
+    async fn page(&mut self, page: ListPage) -> Result<(), Failure> {
+        self(page)
+    }
+}
+
 impl StoreCursor {
     async fn refill(&mut self, resolver: &Resolver) -> Result<(), Failure> {
         if let Some(listing) = &mut self.listing {
@@ -273,5 +279,16 @@ impl Reader {
             _ => mounted.id,
         };
         Ok(Some(list_entry(mount, name, &entry, links)))
+    }
+
+    /// Lists a directory from its store, for a check of the master's own. `visit` gets each page.
+    pub(crate) async fn list_uncached(
+        &self,
+        directory: &NamespacePath,
+        links: Links,
+        mut visit: impl FnMut(ListPage) -> Result<(), Failure> + Send,
+    ) -> Result<(), Failure> {
+        let list = List { path: directory.to_string(), ..List::default() };
+        self.list((list, AgeLimit::Zero), Parts::Shown, links, &mut visit).await.and_then(visit)
     }
 }

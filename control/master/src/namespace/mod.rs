@@ -52,6 +52,7 @@ pub(crate) mod waits;
 use std::sync::{Arc, Weak};
 
 use crate::leader::Leader;
+use crate::part::part;
 use crate::path_locks::PathLocks;
 use crate::stored_attributes::StoredAttributes;
 use crate::view::{DirectoryTimes, View};
@@ -96,21 +97,11 @@ impl Resolver {
     }
 }
 
-/// Answers stats, opens and listings.
-pub(crate) struct Reader {
-    leader: Arc<Leader>,
-    resolver: Arc<Resolver>,
-    renamed: RenamedFiles,
-    pub(crate) lineage_demand: LineageDemand,
-}
-
-impl Reader {
-    pub(crate) fn new(leader: &Arc<Leader>, resolver: &Arc<Resolver>) -> Arc<Self> {
-        Arc::new(Self {
-            leader: Arc::clone(leader),
-            resolver: Arc::clone(resolver),
-            renamed: RenamedFiles::default(),
-            lineage_demand: LineageDemand::default(),
-        })
+part! {
+    /// Answers stats, opens and listings.
+    pub(crate) struct Reader {
+        uses { leader: Leader, resolver: Resolver }
+        renamed: RenamedFiles,
+        pub(crate) lineage_demand: LineageDemand,
     }
 }

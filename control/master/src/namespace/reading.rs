@@ -490,8 +490,7 @@ impl Reader {
             epoch,
             capability: self.leader.sign(&claims)?.into(),
             expires_ms,
-            is_in_bucket: matches!(resolved.entry, PathEntry::StoredFile(_))
-                && resolved.mounted.open().is_some_and(|store| store.bucket().is_some()),
+            is_in_bucket: matches!(resolved.entry, PathEntry::StoredFile(_)) && resolved.mounted.bucket().is_some(),
             read_type: resolved.mounted.read_type,
             is_read_only: !resolved.mounted.is_writable(),
             // With a sync interval, the client may keep even a current answer for later opens.

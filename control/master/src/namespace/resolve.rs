@@ -130,6 +130,14 @@ impl ResolvedPath {
     pub(crate) fn store_path<'a>(&self, path: &'a NamespacePath) -> &'a str {
         self.mounted.relative(path)
     }
+
+    /// The versions that have the content of the file here, which is at `path`.
+    pub(crate) fn versions_of_content(&self, path: &NamespacePath) -> Vec<FileKey> {
+        let (PathEntry::StoredFile(file), Some(store)) = (&self.entry, self.mounted.open()) else { return Vec::new() };
+        let key_of =
+            |token: &VersionToken| FileKey::of_version(self.mounted.id, self.store_path(path), token.as_bytes());
+        store.versions_like(&file.token).iter().map(key_of).collect()
+    }
 }
 
 /// Converts what the replicated state has at a path into an entry, or into `None` if it has nothing.
@@ -265,8 +273,7 @@ impl Resolver {
         if let Some(resolved) = self.assume_existing(path, age_limit).await {
             return Ok(resolved);
         }
-        let has_writer =
-            self.leader.state(|state| state.tree().resolve(path).map(|resolution| resolution.writer.is_some()))?;
+        let has_writer = self.leader.has_writer(path);
         match self.resolve_uncached(path).await? {
             ResolvedPath { entry: PathEntry::Missing, .. } if !has_writer => Err(not_found(path)),
             resolved => Ok(resolved),
@@ -385,6 +392,17 @@ impl Resolver {
             None => self.parent_directory(path, batch_cache).await,
         };
         directory.map_or(Ok(()), |directory| directory.existence.clone())
+    }
+
+    /// Like [`Self::resolve_uncached`], but a missing path is an error.
+    pub(crate) async fn resolve_existing(&self, path: &NamespacePath) -> Result<ResolvedPath, Failure> {
+        let resolved = self.resolve_uncached(path).await?;
+        if matches!(resolved.entry, PathEntry::Missing) { Err(not_found(path)) } else { Ok(resolved) }
+    }
+
+    /// Whether neither the state nor the under-store has anything at a path.
+    pub(crate) async fn is_missing(&self, path: &NamespacePath) -> Result<bool, Failure> {
+        Ok(matches!(self.resolve_uncached(path).await?.entry, PathEntry::Missing))
     }
 }
 

@@ -25,7 +25,6 @@ use crate::changes::on_files::sets_attributes;
 use crate::fault::FaultPoint;
 use crate::join::join_bounded;
 use crate::namespace::batch_cache::BatchCache;
-use crate::namespace::resolve::{PathEntry, not_found};
 use crate::path_locks::{LockRequest, LockScope, ancestors};
 use crate::service::Service;
 use crate::state::{AccessChange, Caller, Change, Command, Fate, IntentId, PendingChange, Reply};
@@ -284,7 +283,7 @@ impl Service {
                         self.writes.outcome_of_create(group[i].principal, &lock_requests[0].path, create, epoch)
                     }
                     (Ok(reply), Command { change: Change::Complete { file, .. }, .. }) => {
-                        self.writes.completed.record(*file);
+                        self.writes.completed.lock().put(*file, ());
                         self.outcome(group[i].principal, reply)
                     }
                     (Ok(reply), Command { change: Change::Access(change), .. })
@@ -387,7 +386,7 @@ impl Service {
         let age_limit = item.age_limit();
         let prepared = self.prepare_within(item, age_limit, batch_cache).await?;
         let Some(Change::IntentBegin { mount, .. }) = &prepared else { return Ok(prepared) };
-        if age_limit != AgeLimit::OfMount || !self.leader.state(|state| state.entries().is_bucket(*mount)) {
+        if age_limit != AgeLimit::OfMount || !self.leader.is_bucket(*mount) {
             return Ok(prepared);
         }
         if matches!(item.operation, Operation::Rename { .. }) {
@@ -421,30 +420,23 @@ impl Service {
         self.resolver.check_follows_no_link(principal, &item.operation, lock_requests).await?;
         self.intents.check_room_for_index(principal, &item.operation, lock_requests)?;
         self.writes.end_tentative_writes(&item.operation, lock_requests).await?;
+        let path = || &lock_requests[0].path;
         let prepared = match &item.operation {
             create if let Some(options) = CreateOptions::of(create) => {
-                self.writes.prepare_create(principal, &lock_requests[0].path, options, age_limit, batch_cache).await
+                self.writes.prepare_create(principal, path(), options, age_limit, batch_cache).await
             }
             Operation::Mkdir { path: _, parents, attributes } => {
-                let path = &lock_requests[0].path;
-                let mkdir = self.intents.prepare_mkdir(
-                    principal,
-                    path,
-                    *parents,
-                    attributes.as_deref(),
-                    age_limit,
-                    batch_cache,
-                );
+                let attributes = attributes.as_deref();
+                let mkdir = self.intents.prepare_mkdir(principal, path(), *parents, attributes, age_limit, batch_cache);
                 let Some(mkdir) = mkdir.await? else { return Ok(None) };
                 Ok(mkdir)
             }
             Operation::Delete { path: _, recursive } => {
-                let path = &lock_requests[0].path;
                 let seen = match item.edit.as_deref() {
                     Some(Edit { change: NameChange::DeleteSeen(_, seen), .. }) => Some(*seen),
                     _ => None,
                 };
-                self.intents.prepare_delete(path, *recursive, Links::of_delete(principal), age_limit, seen).await
+                self.intents.prepare_delete(path(), *recursive, Links::of_delete(principal), age_limit, seen).await
             }
             Operation::RecordConflict { path, name } => {
                 Ok(Change::Pending(Box::new(PendingChange::SetConflict(path.clone(), Some(name.clone())))))
@@ -462,36 +454,28 @@ impl Service {
                     // A directory that an S3 put created implicitly may be removed once it is empty, which would lose
                     // this chown. Having an owner does not prevent that, because the put can set one too. So mark the
                     // directory as explicitly created.
-                    self.intents.set_implied(std::slice::from_ref(&lock_requests[0].path), false).await?;
+                    self.intents.set_implied(std::slice::from_ref(path()), false).await?;
                 }
-                let change =
-                    self.settings.prepare_set_attributes(principal, &lock_requests[0].path, attributes, age_limit);
+                let change = self.settings.prepare_set_attributes(principal, path(), attributes, age_limit);
                 let Some(change) = change.await? else { return Ok(None) };
                 Ok(change)
             }
             Operation::SetExtendedAttribute(change) => {
-                self.settings.prepare_set_extended(&lock_requests[0].path, change, age_limit).await
+                self.settings.prepare_set_extended(path(), change, age_limit).await
             }
             Operation::Access(operation) => Box::pin(self.access.prepare_access(principal, operation)).await,
-            Operation::Identify(path) => {
+            Operation::Identify(text) => {
                 // This assigns a stable id, which survives renames and new versions. A new file that is still being
                 // written counts as missing, because its id would be left behind if the write were aborted.
-                match self.resolver.resolve_uncached(&lock_requests[0].path).await?.entry {
-                    PathEntry::Missing => Err(not_found(&lock_requests[0].path)),
-                    _ => Ok(Change::Identify(path.clone())),
-                }
+                self.resolver.resolve_existing(path()).await.map(|_| Change::Identify(text.clone()))
             }
             Operation::SetLocks(change) => {
                 Box::pin(self.leader.prepare_locks(change)).await.map(|()| Change::SetLocks(change.clone()))
             }
-            Operation::SetPinned { path: _, is_pinned } => {
-                self.settings.prepare_set_pinned(&lock_requests[0].path, *is_pinned).await
-            }
-            Operation::SetQuota { path: _, quota_bytes } => {
-                self.settings.prepare_set_quota(&lock_requests[0].path, *quota_bytes).await
-            }
+            Operation::SetPinned { path: _, is_pinned } => self.settings.prepare_set_pinned(path(), *is_pinned).await,
+            Operation::SetQuota { path: _, quota_bytes } => self.settings.prepare_set_quota(path(), *quota_bytes).await,
             Operation::Job(operation) => {
-                let change = Box::pin(self.jobs.prepare_job_operation(principal, operation, &lock_requests[0].path));
+                let change = Box::pin(self.jobs.prepare_job_operation(principal, operation, path()));
                 let Some(change) = change.await? else { return Ok(None) };
                 return self.reader.after_dependants(change).await.map(Some);
             }

@@ -216,7 +216,7 @@ impl Service {
                     has_write(*file) || matches!(state.sessions().answer(caller), Ok(Some(_)))
                 }
                 Operation::Abort { file } | Operation::RestartWrite { file } => has_write(*file),
-                Operation::PersistedKey { file } => has_write(*file) || self.writes.completed.contains(*file),
+                Operation::PersistedKey { file } => has_write(*file) || self.writes.completed.lock().contains(file),
                 Operation::Locate(id) => state.metadata().locate(*id).is_some(),
                 Operation::Locks(file) => state.locks().has(file),
                 Operation::SetLocks(change) => change.is_held && state.locks().has(&change.file),

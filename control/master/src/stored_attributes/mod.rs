@@ -216,7 +216,7 @@ impl StoredAttributes {
     /// Returns the bucket of a mount, or `None` if the mount is not a bucket.
     async fn bucket(&self, mount: MountId) -> Result<Option<MountedBucket>, Failure> {
         let mounted = self.leader.stores.find(mount)?;
-        if !self.leader.state(|state| state.entries().is_bucket(mount)) {
+        if !self.leader.is_bucket(mount) {
             if mounted.bucket().is_none() {
                 return Ok(None);
             }

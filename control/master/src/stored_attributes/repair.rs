@@ -16,7 +16,7 @@ impl StoredAttributes {
     pub(crate) async fn list_indexes(&self, path: &NamespacePath) -> Result<Vec<String>, Failure> {
         let (bucket, top) = self.locate_bucket(path).await?;
         // Best effort: an index that cannot be written is reported by `citius cluster`.
-        drop(self.store_all(path, |unstored| unstored.last_urgent > 0).await);
+        drop(self.store_all(path).await);
         bucket.indexes.list_afresh().await?;
         bucket.load("").await?;
         let pages_max = INDEXES_LISTED_MAX / citius_understore::PAGE_ENTRIES_MAX;

@@ -67,13 +67,9 @@ impl StoredAttributes {
         join_bounded(directories.len(), CONCURRENT_MAX, store).await.into_iter().collect()
     }
 
-    /// Writes the changed attributes above, at and below a path to the bucket of its mount, for the directories that
-    /// `is_due` selects, and the indexes that have been deleted. Returns the first failure.
-    pub(crate) async fn store_all(
-        &self,
-        top: &NamespacePath,
-        is_due: impl Fn(&Unstored) -> bool + Sync,
-    ) -> Result<(), Failure> {
+    /// Writes the changed attributes above, at and below a path to the bucket of its mount, except for automatic
+    /// times, and the indexes that have been deleted. Returns the first failure.
+    pub(crate) async fn store_all(&self, top: &NamespacePath) -> Result<(), Failure> {
         let Some((bucket, top)) = self.locate_writable(top).await? else { return Ok(()) };
         let indexed = bucket.indexed_directories(&top);
         // A bucket that cannot be listed may be gone for good. That must not prevent the removal of its mount.
@@ -85,8 +81,8 @@ impl StoredAttributes {
             let all = state.entries().unstored_directories(bucket.mounted.id).map(|(directory, _)| directory);
             all.filter(|directory| is_below(directory, &top) || is_below(&top, directory)).cloned().collect()
         });
-        let stored = join_bounded(directories.len(), CONCURRENT_MAX, |i| bucket.store_if(&directories[i], &is_due));
-        stored.await.into_iter().collect()
+        let store = |i: usize| bucket.store_if(&directories[i], |unstored| unstored.last_urgent > 0);
+        join_bounded(directories.len(), CONCURRENT_MAX, store).await.into_iter().collect()
     }
 
     /// Writes the changed attributes of a path and of the directories above it, and those of a directory's entries.

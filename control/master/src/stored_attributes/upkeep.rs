@@ -16,9 +16,8 @@ use crate::state::{BucketChange, State, split};
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval for a mount that writes no attributes, where each round goes through all changed directories.
 const UNSTORED_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// Limit for the paths of one bucket whose attributes or times stay in the log, and again for those that are
-/// only learned. Paths that are in
-/// use or not yet written back may exceed it. A smaller metadata cache lowers this limit.
+/// Limit for the paths of one bucket whose attributes or times stay in the log, and again for those that are only
+/// learned. Paths that are in use or not yet written back may exceed it. A smaller metadata cache lowers this limit.
 const RESIDENT_PATHS_MAX: usize = 1 << 16;
 /// A directory's attributes are not evicted for this long after their last use, so that a request still finds the
 /// attributes that it has loaded.
@@ -64,7 +63,7 @@ impl StoredAttributes {
     async fn tend(&self, mount: MountId, locks: &PathLocks) {
         let mut cursor = String::new();
         let mut checked_listing = None;
-        while self.leader.state(|state| state.entries().is_bucket(mount)) {
+        while self.leader.is_bucket(mount) {
             let mut pause = UPKEEP_INTERVAL;
             if self.leader.check_read_lease().is_ok()
                 && let Ok(Some(bucket)) = self.bucket(mount).await

@@ -190,7 +190,7 @@ impl Cipher {
     }
 }
 
-fn random<const N: usize>() -> Result<[u8; N], Failure> {
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], Failure> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| Failure::new(Status::Internal, error.to_string()))?;
     Ok(bytes)

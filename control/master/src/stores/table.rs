@@ -66,7 +66,8 @@ pub(crate) struct Mounted {
     /// The table's. It learns where the folder is when the store opens, except for the folder in the master's home,
     /// because a mount above the home would close that.
     overlaps: Arc<Overlaps>,
-    is_home_root: bool,
+    /// Whether it is the default root: a folder in the master's home, which other hosts are not expected to have.
+    pub(crate) is_home_root: bool,
     pub(crate) sync_interval_ms: i64,
     /// For how long workers answer reads with the last known rights, if that is set.
     pub(crate) fallback_max: Option<Duration>,
@@ -541,7 +542,7 @@ impl MountTable {
 
 /// Refuses duplicate options, and invalid values for the options that Citius handles itself. The under-store checks the
 /// other options.
-pub(crate) fn check_options(uri: &str, options: &[(String, Secret)]) -> Result<(), Failure> {
+fn check_options(uri: &str, options: &[(String, Secret)]) -> Result<(), Failure> {
     let own = OwnOptions::of(options)?;
     if own.fallback.is_some() && uri == SCRATCH_URI {
         return Err(Failure::invalid("a scratch directory has no store to fall back on: remove the option fallback"));

@@ -21,7 +21,7 @@ use super::copy_plan::{CopyPlan, Survey};
 use crate::callers::Viewer;
 use crate::flusher::uploads::source_of;
 use crate::namespace::reading::unpersisted_origin;
-use crate::state::{Change, Command, State, WorkerChange, WorkerIncarnation};
+use crate::state::{Change, State, WorkerChange, WorkerIncarnation};
 
 /// How many unpersisted files a scan for missing replicas examines each time that it locks the state.
 const SURVEY_STEP_FILES: usize = 256;
@@ -81,14 +81,13 @@ impl Writes {
             0 => self.copying.journals.lock().remove(&report.worker),
             _ => self.copying.journals.lock().insert(report.worker, (reporter, report.journal.clone())),
         };
-        let copied: Vec<Command> = {
+        let copied = {
             let mut plan = self.copying.plan.lock();
             let complete = report.ended.iter().filter(|ended| plan.record(reporter, ended));
-            let changes = complete.map(|&(file, epoch, _)| change(WorkerChange::Copied { file, epoch }));
-            changes.map(|change| Command { caller: None, change }).collect()
+            complete.map(|&(file, epoch, _)| change(WorkerChange::Copied { file, epoch })).collect()
         };
         // Errors are ignored, because the next scan for missing replicas finds the same files.
-        self.leader.propose_all(&copied).await;
+        self.leader.propose_own(copied).await;
 
         let is_draining =
             self.leader.state(|state| state.workers().state_of(report.worker)) == Some(WorkerState::Draining);

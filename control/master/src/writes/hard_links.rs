@@ -5,7 +5,7 @@ use citius_wire::{Failure, NamespacePath, Status, User, WRITE, WriteTerms};
 
 use super::Writes;
 use crate::leader::Scope;
-use crate::namespace::resolve::{PathEntry, ResolvedPath};
+use crate::namespace::resolve::ResolvedPath;
 use crate::state::{HARD_LINKS_FORMAT, Stores};
 use crate::stored_attributes::Use;
 
@@ -58,9 +58,8 @@ impl Writes {
             names.take(CHECKED_NAMES_MAX).collect()
         });
         for other in others {
-            let is_being_made =
-                self.leader.state(|state| state.tree().resolve(&other).is_ok_and(|at| at.writer.is_some()));
-            if is_being_made || !matches!(self.resolver.resolve_uncached(&other).await?.entry, PathEntry::Missing) {
+            let is_being_made = self.leader.has_writer(&other);
+            if is_being_made || !self.resolver.is_missing(&other).await? {
                 let is_visible = self.leader.rights(|rights| rights.is_visible_to(user, other.as_str()));
                 return refuse(&if is_visible { format!(" {other}") } else { String::new() });
             }

@@ -20,8 +20,7 @@ const ENDPOINT_WRITES_MAX: usize = 1 << 18;
 /// The recent writes of S3 endpoints. They get no guessed content type, because S3 clients specify all metadata
 /// themselves. This set is not logged, so after a change of leader such a write may get a content type that nobody
 /// asked for.
-#[derive(Default)]
-pub(super) struct EndpointWrites(pub(super) Mutex<BoundedLru<FileKey, (), ENDPOINT_WRITES_MAX>>);
+pub(super) type EndpointWrites = Mutex<BoundedLru<FileKey, (), ENDPOINT_WRITES_MAX>>;
 
 impl Writes {
     /// Tells a worker which metadata to give the object that it writes to a bucket, including its label. A copy that
@@ -54,7 +53,7 @@ impl Writes {
         let (file, path, mut metadata, label) = found.ok_or_else(|| {
             Failure::new(Status::Aborted, "the write was aborted, or its file was deleted or replaced: write it again")
         })?;
-        if !self.endpoint_writes.0.lock().contains(&file) {
+        if !self.endpoint_writes.lock().contains(&file) {
             if is_copy && metadata.is_empty() {
                 return Ok((None, label));
             }

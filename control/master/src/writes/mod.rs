@@ -19,8 +19,6 @@ pub(crate) mod write_leases;
 mod writers;
 pub(crate) mod writing;
 
-use std::sync::Arc;
-
 use citius_wire::FileKey;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -31,56 +29,32 @@ use crate::flusher::Flusher;
 use crate::leader::Leader;
 use crate::mounts::Mounts;
 use crate::namespace::{Reader, Resolver};
+use crate::part::part;
 use crate::path_locks::LockGuard;
 use copies::Copying;
 use metadata::EndpointWrites;
 use staged_attributes::StagedAttributes;
 use writers::{ClientAddresses, CompletedWrites, DeadClients};
 
-/// The leader's in-memory state about writes in progress. It is not replicated.
-pub(crate) struct Writes {
-    leader: Arc<Leader>,
-    resolver: Arc<Resolver>,
-    reader: Arc<Reader>,
-    access: Arc<Access>,
-    intents: Arc<Intents>,
-    mounts: Arc<Mounts>,
-    flusher: Arc<Flusher>,
-    pub(crate) client_addresses: ClientAddresses,
-    dead_clients: DeadClients,
-    pub(crate) completed: CompletedWrites,
-    endpoint_writes: EndpointWrites,
-    staged_attributes: StagedAttributes,
-    /// The path locks of the background uploads that are about to make their file visible, by attempt id.
-    publication_locks: Mutex<HashMap<FileKey, LockGuard>>,
-    copying: Copying,
-}
-
-impl Writes {
-    pub(crate) fn new(
-        leader: &Arc<Leader>,
-        resolver: &Arc<Resolver>,
-        reader: &Arc<Reader>,
-        access: &Arc<Access>,
-        intents: &Arc<Intents>,
-        mounts: &Arc<Mounts>,
-        flusher: &Arc<Flusher>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            leader: Arc::clone(leader),
-            resolver: Arc::clone(resolver),
-            reader: Arc::clone(reader),
-            access: Arc::clone(access),
-            intents: Arc::clone(intents),
-            mounts: Arc::clone(mounts),
-            client_addresses: ClientAddresses::default(),
-            dead_clients: DeadClients::default(),
-            completed: CompletedWrites::default(),
-            endpoint_writes: EndpointWrites::default(),
-            staged_attributes: StagedAttributes::default(),
-            flusher: Arc::clone(flusher),
-            publication_locks: Mutex::default(),
-            copying: Copying::default(),
-        })
+part! {
+    /// The leader's in-memory state about writes in progress. It is not replicated.
+    pub(crate) struct Writes {
+        uses {
+            leader: Leader,
+            resolver: Resolver,
+            reader: Reader,
+            access: Access,
+            intents: Intents,
+            mounts: Mounts,
+            flusher: Flusher,
+        }
+        pub(crate) client_addresses: ClientAddresses,
+        dead_clients: DeadClients,
+        pub(crate) completed: CompletedWrites,
+        endpoint_writes: EndpointWrites,
+        staged_attributes: StagedAttributes,
+        /// The path locks of the background uploads that are about to make their file visible, by attempt id.
+        publication_locks: Mutex<HashMap<FileKey, LockGuard>>,
+        copying: Copying,
     }
 }

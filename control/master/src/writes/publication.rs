@@ -16,7 +16,7 @@ use super::Writes;
 use super::writing::Published;
 use crate::namespace::waits::Turn;
 use crate::path_locks::LockGuard;
-use crate::state::{Change, Command, Reply, WriteOutcome};
+use crate::state::{Change, Reply, WriteOutcome};
 use crate::view::Found;
 
 /// How often an upload that waits for its path checks whether it was cancelled.
@@ -75,9 +75,7 @@ impl Writes {
             set_on_files.extend(Box::pin(self.restore_directory_time(file, &store_path)).await);
             set_on_files.extend(self.take_staged_attributes(id, file.mount, store_path));
         }
-        let commands: Vec<_> =
-            [step].into_iter().chain(set_on_files).map(|change| Command { caller: None, change }).collect();
-        let reply = self.leader.propose_all(&commands).await.swap_remove(0);
+        let reply = self.leader.propose_own([step].into_iter().chain(set_on_files).collect()).await.swap_remove(0);
         self.intents.awaited_uploads.ended.notify_waiters();
         if self.is_attempt(id) {
             self.publication_locks.lock().extend(guard.map(|guard| (id, guard)));
@@ -105,7 +103,7 @@ impl Writes {
             (None, Some(found)) if found.is_complete() => Ok(Outcome::Persisted { file }),
             (None, Some(_)) => Err(Failure::new(Status::FileBusy, format!("file {file} is being written"))),
             _ if let Some(WriteOutcome::Aborted(reason)) = outcome => Err(reason.failure()),
-            _ if self.completed.contains(file) => Ok(Outcome::Persisted { file }),
+            _ if self.completed.lock().contains(&file) => Ok(Outcome::Persisted { file }),
             _ => Err(Failure::new(Status::NotFound, format!("file {file} was not written recently"))),
         }
     }

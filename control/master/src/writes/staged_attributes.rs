@@ -21,8 +21,7 @@ const PUBLICATIONS_MAX: usize = 1 << 14;
 
 /// The attributes that workers have set on files which are not yet visible in the under-store, by write id. Evicting an
 /// entry is harmless: the replicated state then keeps its own copy of the attributes.
-#[derive(Default)]
-pub(super) struct StagedAttributes(Mutex<BoundedLru<FileKey, AttributeChange, PUBLICATIONS_MAX>>);
+pub(super) type StagedAttributes = Mutex<BoundedLru<FileKey, AttributeChange, PUBLICATIONS_MAX>>;
 
 impl Writes {
     /// Checks a worker's request to make a staged file visible (`PublishIntent`). If the file's attributes are not yet
@@ -34,7 +33,7 @@ impl Writes {
         let closing = attributes.as_ref().map(|given| &given.attributes);
         let (wanted, is_label) = self.leader.with_outgoing(*id, |state, outgoing| {
             let mounted = self.leader.stores.get(outgoing.mount())?;
-            if mounted.open().is_some_and(|store| store.bucket().is_some()) {
+            if mounted.bucket().is_some() {
                 return Some((state.metadata().label_to_publish(outgoing, closing), true));
             }
             let (mut wanted, kept) = (state.attributes_to_publish(outgoing, closing), mounted.kept_attributes());
@@ -45,7 +44,7 @@ impl Writes {
             return Some(Outcome::AttributesToSet(Box::new(wanted)));
         }
         if !wanted.is_empty() && !is_label {
-            self.staged_attributes.0.lock().put(*id, wanted);
+            self.staged_attributes.lock().put(*id, wanted);
         }
         None
     }
@@ -74,7 +73,7 @@ impl Writes {
     /// Called once a file has become visible in its under-store. If the worker set attributes on it beforehand, returns
     /// the change that records this in the Raft log.
     pub(super) fn take_staged_attributes(&self, id: FileKey, mount: MountId, store_path: String) -> Option<Change> {
-        let change = self.staged_attributes.0.lock().pop(&id)?;
+        let change = self.staged_attributes.lock().pop(&id)?;
         Some(Change::SetOnFile(Box::new(SetOnFile { mount, store_path, change, occasion: SetOccasion::Publication })))
     }
 }

@@ -1,7 +1,6 @@
 //! Reports the files that are being written and the machines of their writers, and aborts the writes of dead clients
 //! and of revoked tokens.
 
-use std::collections::VecDeque;
 use std::net::IpAddr;
 
 use citius_wire::{
@@ -11,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::Writes;
 use crate::callers::Peer;
-use crate::state::{AbortReason, Change, Command};
+use crate::state::{AbortReason, Change};
 use crate::view::BoundedLru;
 
 const CLIENT_ADDRESSES_MAX: usize = 16_384;
@@ -20,26 +19,12 @@ const COMPLETED_WRITES_MAX: usize = 32_768;
 
 /// The clients that were most recently reported dead. They are remembered because their create requests may still be in
 /// flight, and must be aborted when they finish.
-#[derive(Default)]
-pub(super) struct DeadClients(Mutex<VecDeque<ClientId>>);
+pub(super) type DeadClients = Mutex<BoundedLru<ClientId, (), DEAD_CLIENTS_MAX>>;
 
 /// The most recent writes that were closed without being persisted yet. A process that takes over from a dead client
 /// must learn that such a write succeeded, even if the file has since been replaced or deleted and the replicated state
 /// has forgotten it.
-#[derive(Default)]
-pub(crate) struct CompletedWrites(Mutex<VecDeque<FileKey>>);
-
-impl CompletedWrites {
-    pub(crate) fn record(&self, file: FileKey) {
-        let mut files = self.0.lock();
-        files.truncate(COMPLETED_WRITES_MAX - 1);
-        files.push_front(file);
-    }
-
-    pub(crate) fn contains(&self, file: FileKey) -> bool {
-        self.0.lock().contains(&file)
-    }
-}
+pub(crate) type CompletedWrites = Mutex<BoundedLru<FileKey, (), COMPLETED_WRITES_MAX>>;
 
 /// The IP addresses and token ids of the clients that have connected most recently. They are not replicated.
 #[derive(Default)]
@@ -58,11 +43,7 @@ impl ClientAddresses {
 impl Writes {
     /// Aborts the writes of a client that has died, including those whose creates are still in flight.
     pub(crate) async fn abort_writes_of(&self, client: ClientId) -> Result<Outcome, Failure> {
-        {
-            let mut dead = self.dead_clients.0.lock();
-            dead.truncate(DEAD_CLIENTS_MAX - 1);
-            dead.push_front(client);
-        }
+        self.dead_clients.lock().put(client, ());
         self.abort_current_writes_of(&[client]).await
     }
 
@@ -84,7 +65,7 @@ impl Writes {
     /// finds the paths free.
     pub(crate) async fn abort_late_creates(&self, client: ClientId, results: &[Result<Outcome, Failure>]) {
         let has_created = results.iter().any(|result| matches!(result, Ok(Outcome::Created(_))));
-        if has_created && self.dead_clients.0.lock().contains(&client) {
+        if has_created && self.dead_clients.lock().contains(&client) {
             drop(Box::pin(self.abort_current_writes_of(&[client])).await);
         }
     }
@@ -92,7 +73,7 @@ impl Writes {
     /// Aborts the open writes of these clients. Files that are already being published are left to their workers.
     async fn abort_current_writes_of(&self, clients: &[ClientId]) -> Result<Outcome, Failure> {
         self.leader.log_provisional(|_| true).await;
-        let commands: Vec<_> = self.leader.state(|state| {
+        let aborts = self.leader.state(|state| {
             let own = state
                 .files()
                 .being_written()
@@ -101,11 +82,11 @@ impl Writes {
                 // With the reason `Restarted`, the path of an `O_EXCL` create stays reserved, so that the restarted
                 // client can create the file again.
                 let reason = if state.reservations().has(file) { AbortReason::Restarted } else { AbortReason::Writer };
-                Command { caller: None, change: Change::Abort { file, reason } }
+                Change::Abort { file, reason }
             };
             own.filter(|file| !file.is_unsettled()).map(|file| abort(file.key)).collect()
         });
-        let mut failures = self.leader.propose_all(&commands).await.into_iter().filter_map(Result::err);
+        let mut failures = self.leader.propose_own(aborts).await.into_iter().filter_map(Result::err);
         failures.find(|failure| failure.status.is_retryable()).map_or(Ok(Outcome::Done), Err)
     }
 

@@ -97,9 +97,7 @@ impl Writes {
         if replaces.is_some() && !options.write_type.is_persisted_at_close() {
             check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
         }
-        if matches!(resolved.entry, PathEntry::Missing)
-            && !self.leader.state(|state| state.entries().is_bucket(resolved.mounted.id))
-        {
+        if matches!(resolved.entry, PathEntry::Missing) && !self.leader.is_bucket(resolved.mounted.id) {
             self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
         }
         let is_new = matches!(resolved.entry, PathEntry::Missing);
@@ -126,7 +124,7 @@ impl Writes {
             terms: terms.map(Box::new),
         };
         if principal.is_s3_endpoint() && resolved.mounted.is_remote() {
-            self.endpoint_writes.0.lock().put(create.file, ());
+            self.endpoint_writes.lock().put(create.file, ());
         }
         Ok(Change::Create(create))
     }
@@ -437,7 +435,7 @@ impl Writes {
             expires_ms: self.leader.now_ms() + WRITE_MS_MAX,
         };
         let is_uploaded = write_type.is_persisted_at_close() && mounted.is_remote();
-        let bucket = mounted.open().and_then(|store| store.bucket());
+        let bucket = mounted.bucket();
         Ok(Outcome::Created(Box::new(Created {
             file,
             place,

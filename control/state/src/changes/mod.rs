@@ -286,9 +286,7 @@ impl State {
                 }
                 self.cancel_attempts_below(&from);
                 self.cancel_attempts_below(&to);
-                let from_text = from.as_str().to_owned();
-                let to_text = to.as_str().to_owned();
-                let action = Action::Rename { from: from_text, to: to_text, overwrite: *overwrite };
+                let action = Action::Rename { from: from.to_string(), to: to.to_string(), overwrite: *overwrite };
                 let id = self.claim(begun, action, &[from.clone(), to]);
                 self.begin_uploads(id, &from, begun.now_ms);
                 writers.iter().for_each(|slot| self.abort_write(*slot, AbortReason::Renamed));
@@ -328,7 +326,9 @@ impl State {
             store_path_to: store_path(paths.get(1)),
             moves_overlay_file: self.tree().file_at(&paths[0]).is_some(),
             upload: match paths {
-                [from, to] => self.upload_before_rename([from, to], begun.versions, begun.must_store),
+                [from, to] => {
+                    self.metadata().upload_before_rename(&self.backlog, [from, to], begun.versions, begun.must_store)
+                }
                 _ => Upload::None,
             },
             versions: self.tree().prior_versions(paths, begun.versions),

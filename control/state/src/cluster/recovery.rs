@@ -149,8 +149,7 @@ impl State {
             if file.is_unsettled() {
                 self.publish_failed(file.key).expect("the file is being published");
             } else {
-                let slot = self.files.find(file.key).expect("it was just found");
-                self.abort_write(slot, AbortReason::LeaseExpired);
+                self.abort_writes(vec![*file], AbortReason::LeaseExpired);
             }
         }
         for attempt in self.backlog.attempts().map(|(_, attempt)| attempt.id).collect::<Vec<_>>() {

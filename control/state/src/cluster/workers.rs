@@ -180,12 +180,6 @@ impl Workers {
         before.members.iter().map(WorkerIncarnation::from).filter(|worker| !self.is_live(*worker)).collect()
     }
 
-    /// Counts a new file on the current ring, and returns its epoch.
-    pub(crate) fn pin_current_ring(&mut self) -> Epoch {
-        self.rings.get_mut(&self.epoch).expect("the current ring is kept").files += 1;
-        self.epoch
-    }
-
     /// Removes a file from the count of its ring. An old ring without files is dropped.
     pub(crate) fn unpin_ring(&mut self, epoch: Epoch) {
         let retained = self.rings.get_mut(&epoch).expect("the ring is kept as long as its files");

@@ -25,7 +25,13 @@ pub(crate) struct Rule {
 impl Entries {
     /// Whether a pin covers a path in the under-store of a mount.
     pub fn is_pinned(&self, mount: MountId, store_path: &str) -> bool {
-        self.rules().any(|(own, top, rule)| own == mount && rule.is_pinned && is_at_or_below(store_path, top))
+        self.pin_over(mount, store_path).is_some()
+    }
+
+    fn pin_over(&self, mount: MountId, store_path: &str) -> Option<&str> {
+        Some(
+            self.rules().find(|(own, top, rule)| *own == mount && rule.is_pinned && is_at_or_below(store_path, top))?.1,
+        )
     }
 
     pub(super) fn validate_rules(&self) {
@@ -59,6 +65,18 @@ impl Metadata<'_> {
         }
         Ok(())
     }
+
+    fn not_pinned_failure(self, mount: MountId, path: &NamespacePath) -> Failure {
+        let store_path = self.tree.mounts.store_path(mount, path);
+        let text = match self.entries.pin_over(mount, store_path).and_then(|top| self.tree.mounts.path_in(mount, top)) {
+            Some(above) => format!(
+                "{path} has no pin of its own, but {above} is pinned: run `citius unpin {}`",
+                shell_operand(&above)
+            ),
+            None => format!("{path} is not pinned: `citius pin --list` lists all pins"),
+        };
+        Failure::new(Status::NotFound, text)
+    }
 }
 
 impl State {
@@ -80,7 +98,7 @@ impl State {
             self.metadata().check_new_rule(&path, rule)?;
             self.check_share(SharedLimit::Pins, (!rule.is_pinned).into())?;
         } else if !rule.is_pinned {
-            return Err(self.not_pinned_failure(mount, &path));
+            return Err(self.metadata().not_pinned_failure(mount, &path));
         }
         let account = match (rule.is_pinned, is_pinned) {
             (_, false) => Account::CLUSTER,
@@ -110,18 +128,5 @@ impl State {
         self.entries.change(mount, self.mounts.store_path(mount, path), |entry| entry.rule = rule);
         self.bump_view_version();
         Reply::Done
-    }
-
-    fn not_pinned_failure(&self, mount: MountId, path: &NamespacePath) -> Failure {
-        let above =
-            self.cache_rules().find(|rule| rule.is_pinned && rule.covers(mount, self.mounts.store_path(mount, path)));
-        let text = match above.and_then(|rule| self.mounts.path_in(mount, &rule.path)) {
-            Some(above) => format!(
-                "{path} has no pin of its own, but {above} is pinned: run `citius unpin {}`",
-                shell_operand(&above)
-            ),
-            None => format!("{path} is not pinned: `citius pin --list` lists all pins"),
-        };
-        Failure::new(Status::NotFound, text)
     }
 }

@@ -6,7 +6,7 @@
 
 use super::Entries;
 use crate::files::WrittenFile;
-use crate::{Metadata, State};
+use crate::{Metadata, Mounts};
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, Status};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,6 +76,15 @@ impl Entries {
             }
         }
     }
+
+    /// Puts the new file at `path` into the link group of `source`. This happens when its write begins, so that the source
+    /// does not change during the copy.
+    pub(super) fn join_links(&mut self, mounts: &Mounts, file: WrittenFile, path: &NamespacePath, source: &str) {
+        let Ok(source) = NamespacePath::parse(source) else { return };
+        let names = [&source, path].map(|name| mounts.store_path(file.mount, name));
+        let group = self.link_group(file.mount, names[0]).unwrap_or(file.key);
+        names.into_iter().for_each(|name| self.set_link_group(file.mount, name, Some(group)));
+    }
 }
 
 impl Metadata<'_> {
@@ -90,18 +99,5 @@ impl Metadata<'_> {
             return Err(Failure::new(Status::NoSpace, text));
         }
         Ok(())
-    }
-}
-
-impl State {
-    /// Puts a new file into the link group of `source`. This happens when its write begins, so that the source does not
-    /// change during the copy.
-    pub(super) fn join_links(&mut self, file: WrittenFile, source: &str) {
-        let Ok(source) = NamespacePath::parse(source) else { return };
-        let group =
-            self.entries.link_group(file.mount, self.mounts.store_path(file.mount, &source)).unwrap_or(file.key);
-        for path in [source, self.tree().path_of(file)] {
-            self.entries.set_link_group(file.mount, self.mounts.store_path(file.mount, &path), Some(group));
-        }
     }
 }

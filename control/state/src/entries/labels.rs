@@ -106,6 +106,48 @@ impl Modes<'_> {
         }
         own
     }
+
+    /// Returns an entry that counts for an object, or `None` if `entry` does so already, or if the object has been
+    /// replaced or is about to be.
+    pub(super) fn with_object(self, mount: MountId, entry: Entry, object: &LabelledObject) -> Option<Entry> {
+        let LabelledObject { ref path, ref token, modified_ms, ref label, ref stamp } = *object;
+        let is_settled = self.tree.mounts.path_in(mount, path).is_some_and(|path| {
+            self.tree.file_at(&path).is_none() && self.tree.resolve(&path).is_ok_and(|found| !found.is_changing)
+        });
+        let is_known = entry.stamp.as_ref().is_some_and(|own| own.has_label_of(token) && own.covers(modified_ms));
+        let is_outdated = entry.stamp.as_deref() != stamp.as_ref();
+        if !is_settled
+            || is_known
+            || is_outdated
+            || entry.attributes.is_none() && !self.entries.has_room_for_attributes()
+        {
+            return None;
+        }
+        // A rename has kept the time of this version, and somebody may have set another one since.
+        let is_replaced = stamp.as_ref().is_some_and(|old| old.token() != Some(token) || !old.covers(modified_ms));
+        // The entry of content that Citius has written outranks Citius' own label, also in a copy of the bucket.
+        let is_own_content = stamp.as_ref().is_some_and(|old| old.basis == Basis::Write && old.token() == Some(token));
+        let mut own = if is_own_content {
+            let is_unchanged = label.author == LabelAuthor::Citius { is_narrowed: false };
+            let mode = if is_unchanged { None } else { label.attributes.mode };
+            let only_mode = Label { attributes: Attributes::of_mode(mode), ..Label::default() };
+            self.with_label((mount, path), entry.attributes.as_deref(), &only_mode, false)
+        } else {
+            self.with_label((mount, path), entry.attributes.as_deref(), label, is_replaced)
+        };
+        if own.attributes.modified.is_none() && label.attributes.modified.is_some() && !is_own_content {
+            own.attributes.modified = label.attributes.modified;
+            own.date_content(modified_ms, Some(modified_ms));
+        }
+        let stamp = Stamp {
+            modified_ms: stamp.as_ref().filter(|_| !is_replaced).map_or(modified_ms, |old| old.modified_ms),
+            stamped_ms: modified_ms,
+            subject: Stamped::Version(token.clone()),
+            basis: if is_own_content { Basis::Write } else { Basis::Label },
+            is_guarded: label.guards(),
+        };
+        Some(Entry { attributes: Some(Box::new(own)), stamp: Some(Box::new(stamp)), ..entry })
+    }
 }
 
 impl Metadata<'_> {
@@ -130,48 +172,6 @@ impl Metadata<'_> {
 }
 
 impl State {
-    /// Returns an entry that counts for an object, or `None` if `entry` does so already, or if the object has been
-    /// replaced or is about to be.
-    pub(super) fn with_object(&self, mount: MountId, entry: Entry, object: &LabelledObject) -> Option<Entry> {
-        let LabelledObject { ref path, ref token, modified_ms, ref label, ref stamp } = *object;
-        let is_settled = self.mounts.path_in(mount, path).is_some_and(|path| {
-            self.tree().file_at(&path).is_none() && self.tree().resolve(&path).is_ok_and(|found| !found.is_changing)
-        });
-        let is_known = entry.stamp.as_ref().is_some_and(|own| own.has_label_of(token) && own.covers(modified_ms));
-        let is_outdated = entry.stamp.as_deref() != stamp.as_ref();
-        if !is_settled
-            || is_known
-            || is_outdated
-            || entry.attributes.is_none() && !self.entries.has_room_for_attributes()
-        {
-            return None;
-        }
-        // A rename has kept the time of this version, and somebody may have set another one since.
-        let is_replaced = stamp.as_ref().is_some_and(|old| old.token() != Some(token) || !old.covers(modified_ms));
-        // The entry of content that Citius has written outranks Citius' own label, also in a copy of the bucket.
-        let is_own_content = stamp.as_ref().is_some_and(|old| old.basis == Basis::Write && old.token() == Some(token));
-        let mut own = if is_own_content {
-            let is_unchanged = label.author == LabelAuthor::Citius { is_narrowed: false };
-            let mode = if is_unchanged { None } else { label.attributes.mode };
-            let only_mode = Label { attributes: Attributes::of_mode(mode), ..Label::default() };
-            self.modes().with_label((mount, path), entry.attributes.as_deref(), &only_mode, false)
-        } else {
-            self.modes().with_label((mount, path), entry.attributes.as_deref(), label, is_replaced)
-        };
-        if own.attributes.modified.is_none() && label.attributes.modified.is_some() && !is_own_content {
-            own.attributes.modified = label.attributes.modified;
-            own.date_content(modified_ms, Some(modified_ms));
-        }
-        let stamp = Stamp {
-            modified_ms: stamp.as_ref().filter(|_| !is_replaced).map_or(modified_ms, |old| old.modified_ms),
-            stamped_ms: modified_ms,
-            subject: Stamped::Version(token.clone()),
-            basis: if is_own_content { Basis::Write } else { Basis::Label },
-            is_guarded: label.guards(),
-        };
-        Some(Entry { attributes: Some(Box::new(own)), stamp: Some(Box::new(stamp)), ..entry })
-    }
-
     /// Applies the keys of other programs in the metadata with which a client of the S3 endpoint has written a file.
     pub(super) fn apply_foreign_label(&mut self, mount: MountId, store_path: &str, metadata: &[(String, String)]) {
         let Some(label) = Label::read_foreign(metadata).filter(|label| !label.is_empty()) else { return };

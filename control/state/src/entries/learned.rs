@@ -151,6 +151,19 @@ impl Entries {
     pub fn learned_above(&self, mount: MountId, paths: &[String]) -> Vec<Change> {
         self.commands_to_log(paths.iter().map(|path| (mount, path.as_str(), Below::Nothing)))
     }
+
+    /// Returns the commands that must be logged before these changes, because the changes read, move or replace entries
+    /// that are only learned.
+    pub fn learned_for<'a>(&self, in_flight: InFlight<'_>, changes: impl Iterator<Item = &'a Change>) -> Vec<Change> {
+        if self.learned.total(|bucket| bucket.count + bucket.unreadable.len()) == 0 {
+            return Vec::new();
+        }
+        let needed = Vec::from_iter(changes.flat_map(|change| in_flight.paths_needed_by(change)));
+        self.commands_to_log(needed.iter().filter_map(|(path, below)| {
+            let (mount, store_path) = in_flight.tree.locate_in_mount(path).ok()?;
+            Some((mount.id, store_path, *below))
+        }))
+    }
 }
 
 impl State {
@@ -168,7 +181,7 @@ impl State {
     /// # Errors
     /// As the command.
     pub fn learn(&mut self, mount: MountId, change: BucketChange) -> Result<Vec<String>, Failure> {
-        self.check_bucket_change(mount, &change)?;
+        self.metadata().check_bucket_change(mount, &change)?;
         self.applied_commands += 1;
         let mut urgent = Vec::new();
         match change {
@@ -200,7 +213,7 @@ impl State {
     fn learn_label(&mut self, mount: MountId, object: LabelledObject) {
         let path = object.path.clone();
         let shown = self.entries.get(mount, &path).cloned().unwrap_or_default();
-        if self.with_object(mount, shown, &object).is_some() && self.entries.has_room_to_load(1, 0) {
+        if self.modes().with_object(mount, shown, &object).is_some() && self.entries.has_room_to_load(1, 0) {
             // It replaces an earlier label, so it follows the stamp that came before that one.
             self.revise(mount, &path, |learned| learned.label = None);
             let stamp = self.entries.stamp(mount, &path).cloned();
@@ -214,9 +227,9 @@ impl State {
         change(&mut learned);
         learned.entry = self.entries.logged(mount, path).cloned().unwrap_or_default();
         if let Some(stored) = &learned.index {
-            learned.entry = self.with_index(mount, path, learned.entry, stored.as_ref());
+            learned.entry = self.metadata().with_index(mount, path, learned.entry, stored.as_ref());
         }
-        match learned.label.as_ref().and_then(|object| self.with_object(mount, learned.entry.clone(), object)) {
+        match learned.label.as_ref().and_then(|object| self.modes().with_object(mount, learned.entry.clone(), object)) {
             Some(entry) => learned.entry = entry,
             None => learned.label = None,
         }
@@ -255,19 +268,6 @@ impl State {
                 self.revise(mount, &path, |_| {});
             }
         }
-    }
-
-    /// Returns the commands that must be logged before these changes, because the changes read, move or replace entries
-    /// that are only learned.
-    pub fn learned_for<'a>(&self, changes: impl Iterator<Item = &'a Change>) -> Vec<Change> {
-        if self.entries.learned.total(|bucket| bucket.count + bucket.unreadable.len()) == 0 {
-            return Vec::new();
-        }
-        let needed = Vec::from_iter(changes.flat_map(|change| self.in_flight().paths_needed_by(change)));
-        self.entries.commands_to_log(needed.iter().filter_map(|(path, below)| {
-            let (mount, store_path) = self.tree().locate_in_mount(path).ok()?;
-            Some((mount.id, store_path, *below))
-        }))
     }
 }
 

@@ -53,7 +53,7 @@ pub use hard_links::HARD_LINKS_FORMAT;
 pub use labels::{LabelledObject, is_said_by};
 pub use on_files::{Outgoing, SetOccasion, SetOnFile};
 pub(crate) use properties::PropertyEntry;
-pub(crate) use records::{BucketRecord, EntryLoader, EntryRecord, Scope};
+pub(crate) use records::{BucketRecord, EntryRecord, Scope};
 pub use stamps::CopiedFile;
 pub use stored::{BucketChange, Changed, StoredEntry, Unstored, join, split};
 pub use table::Entries;
@@ -242,11 +242,11 @@ impl Entries {
 
     pub(crate) fn validate_with(&self, mounts: &Mounts, jobs: &Jobs) {
         self.validate();
-        assert!(self.iter().all(|(mount, ..)| mounts.by_id.contains_key(&mount)));
-        assert!(self.buckets.keys().all(|mount| mounts.by_id.contains_key(mount)));
+        assert!(self.belong_to(mounts));
         self.validate_attributes();
         self.validate_stable_ids();
         self.validate_rules();
+        self.validate_conflicts();
         self.validate_ttls(mounts, jobs);
     }
 }

@@ -1,7 +1,6 @@
 //! The snapshot encoding of per-path metadata. Each entry is a list of the fields that are set, so a new kind of field
 //! needs no new format.
 
-use super::stored::Bucket;
 use super::{AttributeEntry, Details, Entries, Entry, PropertyEntry, Rule, Stamp, StoredEntry, TtlEntry, Unstored};
 use crate::cluster::mounts::Mounts;
 use crate::cow::CowMap;
@@ -168,24 +167,9 @@ impl Entries {
             core::iter::once(BucketRecord::Bucket(*mount, bucket.last_change)).chain(unstored).chain(unreadable)
         })
     }
-}
-
-/// Rebuilds the table of per-path metadata from a snapshot.
-#[derive(Default)]
-pub(crate) struct EntryLoader {
-    entries: Entries,
-    /// The attribute changes that each bucket has not stored yet. They are attached to the table last, or else loading
-    /// an entry would count as another change.
-    buckets: BTreeMap<MountId, Bucket>,
-}
-
-impl EntryLoader {
-    pub(crate) fn set_last_id(&mut self, id: StableId) {
-        self.entries.last_id = id;
-    }
 
     pub(crate) fn load(&mut self, EntryRecord { mount, path, fields }: EntryRecord) {
-        self.entries.change_in_log(mount, &path, |entry| fields.into_iter().for_each(|field| entry.set(field)));
+        self.change_in_log(mount, &path, |entry| fields.into_iter().for_each(|field| entry.set(field)));
     }
 
     pub(crate) fn load_bucket(&mut self, record: BucketRecord) {
@@ -202,11 +186,8 @@ impl EntryLoader {
         }
     }
 
-    /// Returns the finished table, or `None` if an entry belongs to no mount.
-    pub(crate) fn finish(mut self, mounts: &Mounts) -> Option<Entries> {
-        let has_mounts =
-            self.entries.by_mount.keys().chain(self.buckets.keys()).all(|id| mounts.by_id.contains_key(id));
-        self.entries.buckets = self.buckets;
-        has_mounts.then_some(self.entries)
+    /// Whether each entry and each bucket belongs to one of these mounts.
+    pub(crate) fn belong_to(&self, mounts: &Mounts) -> bool {
+        self.by_mount.keys().chain(self.buckets.keys()).all(|id| mounts.by_id.contains_key(id))
     }
 }

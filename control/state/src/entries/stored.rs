@@ -354,6 +354,57 @@ impl Metadata<'_> {
             first_listed.iter().flatten().any(|(own, path)| *own == mount && is_at_or_below(path, directory));
         !is_unused || has_listed
     }
+
+    pub(super) fn check_bucket_change(self, mount: MountId, change: &BucketChange) -> Result<(), Failure> {
+        if self.tree.mounts.get(mount).is_none() {
+            return Err(Failure::new(Status::Unavailable, "the mounts have just changed: try again"));
+        }
+        let BucketChange::Load(entries) = change else { return Ok(()) };
+        let loaded = || entries.iter().filter_map(|(_, stored)| stored.as_ref());
+        loaded().try_for_each(StoredEntry::check)?;
+        if self.entries.has_room_to_load(loaded().count(), loaded().map(StoredEntry::extended_bytes).sum()) {
+            return Ok(());
+        }
+        Err(Failure::new(Status::NoSpace, "the masters have no room for further attributes"))
+    }
+
+    /// Merges the entry of a path with what its index has.
+    pub(super) fn with_index(
+        self,
+        mount: MountId,
+        store_path: &str,
+        mut entry: Entry,
+        stored: Option<&StoredEntry>,
+    ) -> Entry {
+        let (directory, name) = split(store_path);
+        let changed = self.entries.unstored(mount, directory).and_then(|unstored| unstored.change_of(name));
+        let own = entry.to_stored().unwrap_or_default();
+        let path = self.tree.mounts.path_in(mount, store_path);
+        let is_pending = path.as_ref().is_some_and(|path| self.tree.file_at(path).is_some());
+        let is_new = path.is_some_and(|path| {
+            let is_written = is_pending || self.tree.has_writer(&path);
+            is_written && self.tree.pending.replaced_token(&path).is_none()
+        });
+        let token = stored.and_then(StoredEntry::token);
+        if is_new {
+            let rival = stored.filter(|_| token.is_some()).cloned().map(Box::new);
+            return Entry { rival, ..entry };
+        }
+        // Citius 0.1.0 stored automatic times too. Those in the log are newer.
+        if own.stamp.is_some() && !own.has_attributes() && stored.is_some_and(|stored| !stored.has_attributes()) {
+            return entry;
+        }
+        let has_other_content = is_pending || changed.is_some() && own.token().is_some_and(|own| Some(own) != token);
+        let merged = match changed {
+            _ if has_other_content && changed < Some(Changed::Rights) => {
+                Some(own.merged_with_other_content(&stored.cloned().unwrap_or_default()))
+            }
+            Some(changed) => Some(own.merged(changed, stored.cloned().unwrap_or_default())),
+            None => stored.cloned(),
+        };
+        entry.set_stored(merged.as_ref());
+        entry
+    }
 }
 
 impl State {
@@ -363,12 +414,12 @@ impl State {
         change: &BucketChange,
         now_ms: u64,
     ) -> Result<Reply, Failure> {
-        self.check_bucket_change(mount, change)?;
+        self.metadata().check_bucket_change(mount, change)?;
         match change {
             BucketChange::Recognize => self.entries.recognize_bucket(mount),
             BucketChange::Load(entries) => entries.iter().for_each(|(path, stored)| {
                 let entry = self.entries.get(mount, path).cloned().unwrap_or_default();
-                let entry = self.with_index(mount, path, entry, stored.as_ref());
+                let entry = self.metadata().with_index(mount, path, entry, stored.as_ref());
                 self.entries.change_in_log(mount, path, |own| *own = entry);
             }),
             BucketChange::Keep(path) => {
@@ -399,7 +450,7 @@ impl State {
             }
             BucketChange::Labels(objects) => objects.iter().for_each(|object| {
                 let entry = self.entries.get(mount, &object.path).cloned().unwrap_or_default();
-                if let Some(entry) = self.with_object(mount, entry, object) {
+                if let Some(entry) = self.modes().with_object(mount, entry, object) {
                     self.entries.change_in_log(mount, &object.path, |own| *own = entry);
                 }
             }),
@@ -412,56 +463,5 @@ impl State {
             BucketChange::Duplicated(from, to) => self.entries.duplicate_entries(mount, from, to),
         }
         Ok(Reply::Done)
-    }
-
-    pub(super) fn check_bucket_change(&self, mount: MountId, change: &BucketChange) -> Result<(), Failure> {
-        if self.mounts.get(mount).is_none() {
-            return Err(Failure::new(Status::Unavailable, "the mounts have just changed: try again"));
-        }
-        let BucketChange::Load(entries) = change else { return Ok(()) };
-        let loaded = || entries.iter().filter_map(|(_, stored)| stored.as_ref());
-        loaded().try_for_each(StoredEntry::check)?;
-        if self.entries.has_room_to_load(loaded().count(), loaded().map(StoredEntry::extended_bytes).sum()) {
-            return Ok(());
-        }
-        Err(Failure::new(Status::NoSpace, "the masters have no room for further attributes"))
-    }
-
-    /// Merges the entry of a path with what its index has.
-    pub(super) fn with_index(
-        &self,
-        mount: MountId,
-        store_path: &str,
-        mut entry: Entry,
-        stored: Option<&StoredEntry>,
-    ) -> Entry {
-        let (directory, name) = split(store_path);
-        let changed = self.entries.unstored(mount, directory).and_then(|unstored| unstored.change_of(name));
-        let own = entry.to_stored().unwrap_or_default();
-        let path = self.mounts.path_in(mount, store_path);
-        let is_pending = path.as_ref().is_some_and(|path| self.tree().file_at(path).is_some());
-        let is_new = path.is_some_and(|path| {
-            let is_written = is_pending || self.tree().resolve(&path).is_ok_and(|found| found.writer.is_some());
-            is_written && self.pending.replaced_token(&path).is_none()
-        });
-        let token = stored.and_then(StoredEntry::token);
-        if is_new {
-            let rival = stored.filter(|_| token.is_some()).cloned().map(Box::new);
-            return Entry { rival, ..entry };
-        }
-        // Citius 0.1.0 stored automatic times too. Those in the log are newer.
-        if own.stamp.is_some() && !own.has_attributes() && stored.is_some_and(|stored| !stored.has_attributes()) {
-            return entry;
-        }
-        let has_other_content = is_pending || changed.is_some() && own.token().is_some_and(|own| Some(own) != token);
-        let merged = match changed {
-            _ if has_other_content && changed < Some(Changed::Rights) => {
-                Some(own.merged_with_other_content(&stored.cloned().unwrap_or_default()))
-            }
-            Some(changed) => Some(own.merged(changed, stored.cloned().unwrap_or_default())),
-            None => stored.cloned(),
-        };
-        entry.set_stored(merged.as_ref());
-        entry
     }
 }

@@ -114,7 +114,9 @@ impl State {
             let path = self.tree().path_of(file).into_string();
             self.objects.set_phase(&UploadName { path, id }, UploadPhase::Open, now_ms);
         }
-        terms.link_of.iter().for_each(|source| self.join_links(file, source));
+        if let Some(source) = &terms.link_of {
+            self.entries.join_links(&self.mounts, file, &self.tree().path_of(file), source);
+        }
         let attributes = self.give_rights_to_new_file(file, terms.attributes.clone());
         self.objects.set_terms(file.key, WriteTerms { attributes, link_of: None, ..terms.clone() });
     }

@@ -18,7 +18,7 @@ use crate::command::{Effect, Reply};
 use crate::files::{OrphanedUpload, WorkerIncarnation, WriteOutcome, WrittenFile};
 use crate::namespace::Inode;
 use crate::writes::publishing_failure;
-use crate::{InFlight, State};
+use crate::{InFlight, State, Workers};
 use citius_wire::{Account, Failure, FileKey, MountId, NamespacePath, Status, Usage, WriteType};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -213,6 +213,31 @@ impl InFlight<'_> {
             _ => Ok(()),
         }
     }
+
+    pub(crate) fn validate_backlog(self, workers: &Workers) {
+        let backlog = self.backlog;
+        let mut sizes = BTreeMap::new();
+        let mut attempts = 0;
+        for (key, entry) in backlog.iter() {
+            let file = self.tree.files.by_key(key).expect("the backlog holds files");
+            assert!(file.is_complete() && backlog.by_age.contains(&(file.mount, entry.since_ms, key)));
+            assert_eq!(backlog.unstaged.contains(&(file.mount, entry.since_ms, key)), !self.tree.is_staged(file));
+            let (files, bytes) = sizes.entry(file.mount).or_insert((0, 0));
+            (*files, *bytes) = (*files + 1, *bytes + u128::from(file.length));
+            let Some(attempt) = &entry.attempt else { continue };
+            attempts += 1;
+            assert_eq!(backlog.attempts.get(&attempt.id), Some(&key));
+            let is_free = !self.tree.is_changing(file) || self.rename_awaiting(file).is_some();
+            assert!(is_free, "nothing else changes a path while its file is being persisted");
+            assert!(attempt.publisher.map_or(attempt.has_intent, |publisher| workers.is_live(publisher)));
+        }
+        assert_eq!(sizes, backlog.sizes);
+        assert!(backlog.unstaged.is_subset(&backlog.by_age));
+        assert_eq!((attempts, backlog.files()), (backlog.attempts.len(), backlog.by_age.len()));
+        for file in self.tree.files.iter().filter(|file| file.write_type == WriteType::AsyncThrough) {
+            assert_eq!(file.is_complete(), backlog.get(file.key).is_some(), "an acknowledged file will be persisted");
+        }
+    }
 }
 
 impl State {
@@ -342,31 +367,6 @@ impl State {
             let upload = OrphanedUpload { mount: file.mount, store_path, record, publisher };
             self.orphaned_uploads.insert(id, upload);
             self.effects.push(Effect::OrphanedUpload(id));
-        }
-    }
-
-    pub(crate) fn validate_backlog(&self) {
-        let backlog = &self.backlog;
-        let mut sizes = BTreeMap::new();
-        let mut attempts = 0;
-        for (key, entry) in backlog.iter() {
-            let file = self.files.by_key(key).expect("the backlog holds files");
-            assert!(file.is_complete() && backlog.by_age.contains(&(file.mount, entry.since_ms, key)));
-            assert_eq!(backlog.unstaged.contains(&(file.mount, entry.since_ms, key)), !self.tree().is_staged(file));
-            let (files, bytes) = sizes.entry(file.mount).or_insert((0, 0));
-            (*files, *bytes) = (*files + 1, *bytes + u128::from(file.length));
-            let Some(attempt) = &entry.attempt else { continue };
-            attempts += 1;
-            assert_eq!(backlog.attempts.get(&attempt.id), Some(&key));
-            let is_free = !self.tree().is_changing(file) || self.in_flight().rename_awaiting(file).is_some();
-            assert!(is_free, "nothing else changes a path while its file is being persisted");
-            assert!(attempt.publisher.map_or(attempt.has_intent, |publisher| self.workers.is_live(publisher)));
-        }
-        assert_eq!(sizes, backlog.sizes);
-        assert!(backlog.unstaged.is_subset(&backlog.by_age));
-        assert_eq!((attempts, backlog.files()), (backlog.attempts.len(), backlog.by_age.len()));
-        for file in self.files.iter().filter(|file| file.write_type == WriteType::AsyncThrough) {
-            assert_eq!(file.is_complete(), backlog.get(file.key).is_some(), "an acknowledged file will be persisted");
         }
     }
 }

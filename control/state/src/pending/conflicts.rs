@@ -23,7 +23,7 @@ pub struct Conflict {
 }
 
 impl Entries {
-    pub(super) fn validate_conflicts(&self) {
+    pub(crate) fn validate_conflicts(&self) {
         assert!(self.indexes().conflicts.len() <= CONFLICTS_MAX);
     }
 }

@@ -24,7 +24,7 @@ use crate::changes::event::{FollowsNames, NamesChanged};
 use crate::changes::intents::Intent;
 use crate::command::{Action, PriorVersions, Reply};
 use crate::writes::claimed_failure;
-use crate::{Metadata, PendingTable, State, Tree};
+use crate::{Backlog, Metadata, PendingTable, State, Tree};
 use citius_wire::{Failure, MountId, NamespacePath, SUCCESS_MARKER};
 
 /// Limit for deferred changes. Beyond it, a change is acknowledged only after the bucket has applied it.
@@ -120,6 +120,56 @@ impl Metadata<'_> {
     pub fn must_see_removal(self, path: &NamespacePath) -> bool {
         path.name() == Some(SUCCESS_MARKER) || self.has_private_at_or_below(path)
     }
+
+    /// Returns the first path of an edit, and the record that the edit leaves there. Returns `None` if the log cannot
+    /// make the change alone.
+    fn plan(
+        self,
+        backlog: &Backlog,
+        mount: MountId,
+        action: &Action,
+        seen: &PriorVersions,
+    ) -> Option<(NamespacePath, Pending)> {
+        let is_in_bucket =
+            |path: &NamespacePath| self.entries.is_bucket(mount) && self.tree.find_writable(path, mount).is_ok();
+        let path = NamespacePath::parse(action.paths().next()?).ok().filter(is_in_bucket)?;
+        let (stored, wanted) = match action {
+            _ if self.tree.pending.above(path.as_str()).is_some_and(Pending::is_removal) => return None,
+            Action::Mkdir { parents: false, .. } => (self.tree.plan_mkdir(&path)?, Wanted::Directory),
+            Action::Delete { recursive, .. } => (self.tree.plan_delete(&path, *recursive, seen)?, Wanted::Nothing),
+            Action::Rename { to, .. }
+                if self.can_rename_in_log(backlog, &path, &NamespacePath::parse(to).ok()?, seen) =>
+            {
+                (Stored::Nothing, Wanted::Nothing)
+            }
+            _ => return None,
+        };
+        let left = Pending { stored, attributes: None, own_mode: None, wanted, since_ms: 0 };
+        let can_wait = || {
+            self.tree.pending.deferred_count() < DEFERRED_MAX && !(left.is_removal() && self.must_see_removal(&path))
+        };
+        (!self.tree.pending.adds_work(&path, &left) || can_wait()).then_some((path, left))
+    }
+
+    /// Whether the bucket has nothing of the source of a rename, and need not make room at its target.
+    fn can_rename_in_log(
+        self,
+        backlog: &Backlog,
+        from: &NamespacePath,
+        to: &NamespacePath,
+        seen: &PriorVersions,
+    ) -> bool {
+        let Some(file) = self.tree.file_at(from) else {
+            return self.tree.pending.is_deferred_directory(from)
+                && self.tree.pending.deferred(to.as_str()).is_none()
+                && !self.tree.pending.has_deferred_below(to.as_str())
+                && !self.tree.pending.above(to.as_str()).is_some_and(Pending::is_removal)
+                && self.tree.file_at(to).is_none();
+        };
+        self.upload_before_rename(backlog, [from, to], seen, false) == Upload::None
+            && (seen.target.is_none() || !self.tree.pending.has_deferred_at_or_above(to.as_str()))
+            && self.tree.pending.fits_unpersisted_file(to.as_str(), file.write_type)
+    }
 }
 
 impl State {
@@ -127,13 +177,17 @@ impl State {
     /// changes that give the bucket nothing to do later are accepted, such as the rmdir of a deferred directory.
     pub fn can_edit(&self, mount: MountId, action: &Action, versions: &PriorVersions, may_defer: bool) -> bool {
         let may_defer = may_defer && !self.mounts.get(mount).is_some_and(crate::Mount::is_write_through);
-        self.plan(mount, action, versions)
+        self.metadata()
+            .plan(&self.backlog, mount, action, versions)
             .is_some_and(|(path, left)| may_defer || !self.pending.adds_work(&path, &left))
     }
 
     pub(super) fn edit(&mut self, begun: &Begun<'_>, action: &Action) -> Result<(), Failure> {
         let first = NamespacePath::parse(action.paths().next().unwrap_or_default())?;
-        let (path, left) = self.plan(begun.mount, action, begun.versions).ok_or_else(|| lagging_failure(&first))?;
+        let (path, left) = self
+            .metadata()
+            .plan(&self.backlog, begun.mount, action, begun.versions)
+            .ok_or_else(|| lagging_failure(&first))?;
         let attributes = kept_of(self.metadata().entry_of_stored(&path));
         let id = self.begin_change(begun, action)?;
         let intent = self.intents.by_id.remove(&id).expect("it has just begun");
@@ -163,42 +217,5 @@ impl State {
         if has_succeeded && self.pending.remove(path).is_some_and(|flushed| flushed.stored.token().is_some()) {
             self.erasures.erase_removed(&self.mounts, intent.mount, &intent.store_path, now_ms);
         }
-    }
-
-    /// Returns the first path of an edit, and the record that the edit leaves there. Returns `None` if the log cannot
-    /// make the change alone.
-    fn plan(&self, mount: MountId, action: &Action, seen: &PriorVersions) -> Option<(NamespacePath, Pending)> {
-        let is_in_bucket =
-            |path: &NamespacePath| self.entries.is_bucket(mount) && self.tree().find_writable(path, mount).is_ok();
-        let path = NamespacePath::parse(action.paths().next()?).ok().filter(is_in_bucket)?;
-        let (stored, wanted) = match action {
-            _ if self.pending.above(path.as_str()).is_some_and(Pending::is_removal) => return None,
-            Action::Mkdir { parents: false, .. } => (self.tree().plan_mkdir(&path)?, Wanted::Directory),
-            Action::Delete { recursive, .. } => (self.tree().plan_delete(&path, *recursive, seen)?, Wanted::Nothing),
-            Action::Rename { to, .. } if self.can_rename_in_log(&path, &NamespacePath::parse(to).ok()?, seen) => {
-                (Stored::Nothing, Wanted::Nothing)
-            }
-            _ => return None,
-        };
-        let left = Pending { stored, attributes: None, own_mode: None, wanted, since_ms: 0 };
-        let can_wait = || {
-            self.pending.deferred_count() < DEFERRED_MAX
-                && !(left.is_removal() && self.metadata().must_see_removal(&path))
-        };
-        (!self.pending.adds_work(&path, &left) || can_wait()).then_some((path, left))
-    }
-
-    /// Whether the bucket has nothing of the source of a rename, and need not make room at its target.
-    fn can_rename_in_log(&self, from: &NamespacePath, to: &NamespacePath, seen: &PriorVersions) -> bool {
-        let Some(file) = self.tree().file_at(from) else {
-            return self.pending.is_deferred_directory(from)
-                && self.pending.deferred(to.as_str()).is_none()
-                && !self.pending.has_deferred_below(to.as_str())
-                && !self.pending.above(to.as_str()).is_some_and(Pending::is_removal)
-                && self.tree().file_at(to).is_none();
-        };
-        self.upload_before_rename([from, to], seen, false) == Upload::None
-            && (seen.target.is_none() || !self.pending.has_deferred_at_or_above(to.as_str()))
-            && self.pending.fits_unpersisted_file(to.as_str(), file.write_type)
     }
 }

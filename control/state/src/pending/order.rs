@@ -3,7 +3,7 @@
 //! A change that waits for its store is refused while deferred changes around its paths have not reached the bucket,
 //! and its client retries.
 
-use super::{Pending, Stored, Wanted};
+use super::{Backlog, Pending, Stored, Wanted};
 use crate::command::Action;
 use crate::{PendingTable, Tree};
 use citius_wire::{Failure, NamespacePath, SUCCESS_MARKER, Status, WriteType, shell_operand};
@@ -101,6 +101,32 @@ impl Tree<'_> {
                 _ => self.pending.check_caught_up(&path),
             }
         })
+    }
+
+    pub(crate) fn validate_pending(self, backlog: &Backlog) {
+        assert_eq!(self.pending.deferred_below("/").count(), self.pending.deferred_count());
+        for (path, pending) in self.pending.below("/", |_| true) {
+            let at = super::parse(&path);
+            assert!(!pending.goes_without_saying(), "{path} needs no record");
+            if pending.is_deferred() {
+                assert!(self.file_at(&at).is_none(), "{path} is no file");
+                let is_like = |above: &Pending| above.is_removal() == pending.is_removal();
+                assert!(self.pending.above(&path).is_none_or(is_like), "{path} is below a change of the other kind");
+            } else {
+                let links =
+                    self.namespace.links(self.namespace.find(&at).expect("a stored version ends with its file"));
+                assert!(links.file.or(links.writer).is_some(), "{path} has a file that replaces the stored one");
+            }
+        }
+        for file in self.files.iter() {
+            let path = self.path_of(file);
+            assert!(
+                self.pending.check_file_caught_up(&path, file.write_type).is_ok(),
+                "{path} fits the deferred changes"
+            );
+            let has_attempt = backlog.get(file.key).is_some_and(|entry| entry.attempt.is_some());
+            assert!(!has_attempt || self.pending.check_caught_up(&path).is_ok(), "{path} waits for its directory");
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::changes::intents::{Intent, IntentId};
 use crate::command::PriorVersions;
 use crate::entries::StoredEntry;
 use crate::files::WrittenFile;
-use crate::{InFlight, State, Tree};
+use crate::{Backlog, InFlight, Metadata, State, Tree};
 use citius_wire::{Failure, NamespacePath};
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -80,35 +80,38 @@ impl<'a> InFlight<'a> {
     }
 }
 
-impl State {
+impl Metadata<'_> {
     /// Decides what a rename uploads. With `must_store`, its caller waits until a renamed file is stored.
     pub fn upload_before_rename(
-        &self,
+        self,
+        backlog: &Backlog,
         [from, to]: [&NamespacePath; 2],
         seen: &PriorVersions,
         must_store: bool,
     ) -> Upload {
-        let is_in_bucket = self.tree().mount_of(to).is_some_and(|mount| self.entries.is_bucket(mount.id));
-        let has_target = seen.target.is_some() || self.pending.replaced_token(to).is_some();
+        let is_in_bucket = self.tree.mount_of(to).is_some_and(|mount| self.entries.is_bucket(mount.id));
+        let has_target = seen.target.is_some() || self.tree.pending.replaced_token(to).is_some();
         // The target takes the rights of the source, which must not open the content that its bucket still has.
         let exposes_target = || {
             has_target
-                && self.metadata().stored_entry(to).filter(StoredEntry::is_private).is_some_and(|target| {
-                    let source = self.metadata().stored_entry(from).unwrap_or_default();
+                && self.stored_entry(to).filter(StoredEntry::is_private).is_some_and(|target| {
+                    let source = self.stored_entry(from).unwrap_or_default();
                     source.clone().with_rights_of(&target) != source
                 })
         };
-        match self.tree().file_at(from) {
-            _ if !self.tree().files_replacing_versions(from).is_empty() => Upload::ToSource,
+        match self.tree.file_at(from) {
+            _ if !self.tree.files_replacing_versions(from).is_empty() => Upload::ToSource,
             // In a file system, an upload follows a symbolic link, and takes over the attributes of the file that it
             // replaces. Only the store's own rename leaves nothing of the target.
             Some(_) if has_target && !is_in_bucket => Upload::ToSource,
-            Some(file) if self.backlog.get(file.key).is_some() && (must_store || exposes_target()) => Upload::ToTarget,
+            Some(file) if backlog.get(file.key).is_some() && (must_store || exposes_target()) => Upload::ToTarget,
             Some(_) if exposes_target() => Upload::ToSource,
             _ => Upload::None,
         }
     }
+}
 
+impl State {
     /// Adds the `must-cache` files that a new rename waits for to the backlog.
     pub(crate) fn begin_uploads(&mut self, id: IntentId, from: &NamespacePath, now_ms: u64) {
         if self.intents.by_id[&id].upload == Upload::ToSource {

@@ -32,7 +32,7 @@ use crate::cluster::mounts::{Mount, Mounts};
 use crate::cluster::recovery::Recovery;
 use crate::cluster::workers::{Worker, Workers};
 use crate::command::{MountOptions, Reply};
-use crate::entries::{BucketRecord, EntryLoader, EntryRecord};
+use crate::entries::{BucketRecord, EntryRecord};
 use crate::files::{OrphanedUpload, WriteOutcome};
 use crate::jobs::JobRecord;
 use crate::lineage::Record;
@@ -342,7 +342,6 @@ struct Contents {
     files: FileLoader,
     backlog: Vec<(FileKey, BacklogEntry)>,
     write_outcomes: Vec<(FileKey, WriteOutcome)>,
-    entries: EntryLoader,
     sessions: Vec<SessionRecord>,
 }
 
@@ -382,10 +381,10 @@ impl Contents {
                     state.pending.set(path.as_str(), change);
                 }
             }
-            Section::LastStableId(id) => self.entries.set_last_id(id),
-            Section::Entries(items) => items.into_iter().for_each(|record| self.entries.load(record)),
+            Section::LastStableId(id) => state.entries.last_id = id,
+            Section::Entries(items) => items.into_iter().for_each(|record| state.entries.load(record)),
             Section::LogFormat(format) => state.log_format = format,
-            Section::Buckets(items) => items.into_iter().for_each(|record| self.entries.load_bucket(record)),
+            Section::Buckets(items) => items.into_iter().for_each(|record| state.entries.load_bucket(record)),
             Section::Objects(items) => items.into_iter().for_each(|record| state.objects.restore(record)),
             Section::Users(items) => items.into_iter().for_each(|record| state.users.restore(record)),
             Section::Locks(items) => state.locks.0.extend(items),
@@ -432,7 +431,9 @@ impl Contents {
             }
             state.write_outcomes.record(key, outcome);
         }
-        state.entries = self.entries.finish(&state.mounts).ok_or_else(|| invalid("an entry belongs to no mount"))?;
+        if !state.entries.belong_to(&state.mounts) {
+            return Err(invalid("an entry belongs to no mount"));
+        }
         self.files.finish(&mut state)?;
         for (key, entry) in self.backlog {
             let file = state.files.by_key(key).filter(|file| file.is_complete());

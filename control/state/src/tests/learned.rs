@@ -24,7 +24,7 @@ impl Pair {
     }
 
     fn propose(&mut self, change: Change) -> Result<Applied, Failure> {
-        for earlier in self.leader.state.learned_for(std::iter::once(&change)) {
+        for earlier in self.leader.state.entries.learned_for(self.leader.state.in_flight(), std::iter::once(&change)) {
             self.apply(earlier)?;
         }
         self.apply(change)

@@ -175,7 +175,8 @@ impl State {
             self.entries.forget_vanished_file(create.mount, store_path);
             self.entries.set_link_group(create.mount, store_path, None);
         }
-        let epoch = self.workers.pin_current_ring();
+        let epoch = self.workers.ring().epoch;
+        self.workers.pin_ring(epoch, 1);
         let inode = self.namespace.ensure(&path);
         let file = WrittenFile {
             key: create.file,
@@ -417,8 +418,7 @@ impl State {
         }
         self.reservations.writes.remove(&key);
         self.lineage.path_changed(|| path.clone());
-        let inode = file.inode;
-        let write_type = file.write_type;
+        let WrittenFile { inode, write_type, .. } = file;
         if let Some(old) = self.namespace.links(inode).file {
             self.remove_complete_file(old);
         }
@@ -452,10 +452,7 @@ impl State {
     pub(crate) fn abort_write(&mut self, slot: FileSlot, reason: AbortReason) {
         let file = self.files.get(slot);
         assert!(file.is_leased(), "only a write with a lease can be aborted");
-        let key = file.key;
-        let inode = file.inode;
-        let epoch = file.epoch;
-        let mount = file.mount;
+        let WrittenFile { key, inode, epoch, mount, .. } = file;
         let path = self.namespace.path(inode);
         if let Phase::Staging(staged) = &self.files.write(slot).phase {
             let staged = staged.clone();

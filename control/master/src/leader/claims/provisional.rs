@@ -25,8 +25,7 @@ use crate::state::{Caller, Change, Command, Create, Outgoing, State};
 /// Further creates are logged at once. The limit is low, because each change of a name is compared with all of them.
 const PROVISIONAL_MAX: usize = 256;
 
-#[derive(Default)]
-pub(super) struct ProvisionalCreates(Mutex<BTreeMap<FileKey, Arc<Provisional>>>);
+pub(super) type ProvisionalCreates = Mutex<BTreeMap<FileKey, Arc<Provisional>>>;
 
 /// A create that is not logged yet. Nothing is at its path, and it has no terms.
 pub(crate) struct Provisional {
@@ -53,13 +52,13 @@ impl Provisional {
 impl Leader {
     /// Keeps a create to log it later, and returns whether there was room for it.
     pub(crate) fn add_provisional(&self, caller: Caller, path: NamespacePath, create: Create) -> bool {
-        let mut creates = self.claims.provisional.0.lock();
+        let mut creates = self.claims.provisional.lock();
         creates.len() < PROVISIONAL_MAX
             && creates.insert(create.file, Arc::new(Provisional { caller, path, create })).is_none()
     }
 
     pub(crate) fn provisional_create(&self, file: FileKey) -> Option<Arc<Provisional>> {
-        self.claims.provisional.0.lock().get(&file).cloned()
+        self.claims.provisional.lock().get(&file).cloned()
     }
 
     /// Calls `read` with the file that a worker is putting into its under-store, under the id of a write or of an upload.
@@ -92,13 +91,13 @@ impl Leader {
 
     /// Logs the chosen provisional creates. A refusal is reported to its writer, at the close.
     pub(crate) async fn log_provisional(&self, is_chosen: impl Fn(&Provisional) -> bool) {
-        let chosen = Vec::from_iter(self.claims.provisional.0.lock().values().filter(|new| is_chosen(new)).cloned());
+        let chosen = Vec::from_iter(self.claims.provisional.lock().values().filter(|new| is_chosen(new)).cloned());
         if !chosen.is_empty() {
             Box::pin(self.propose_after(&chosen, &[])).await;
         }
     }
 
     pub(in crate::leader) fn remove_provisional(&self, logged: &Provisional) {
-        self.claims.provisional.0.lock().remove(&logged.create.file);
+        self.claims.provisional.lock().remove(&logged.create.file);
     }
 }
