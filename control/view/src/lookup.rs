@@ -98,7 +98,7 @@ impl View {
             }
             // A missing name does not count for the trees around it, because it may be about to be created.
             if steady_reader.is_some() && found.file().is_some() {
-                path.parent().inspect(|directory| self.note_wait(source, directory, tolerance));
+                path.parent().inspect(|directory| self.note_wait(source, directory, tolerance, false));
             }
         }
         Ok(found)

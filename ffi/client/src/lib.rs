@@ -19,8 +19,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Each part imports only parts that are listed after it. The exception is `freshness/`, which also has methods of the
-//! client.
+//! Each part imports only parts that are listed after it.
 //!
 //! | folder or file | contents |
 //! |---|---|

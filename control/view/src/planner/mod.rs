@@ -2,7 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `demand` | decides which trees and directories have earned a listing; it does no I/O |
+//! | `demand/` | decides which trees and directories have earned a listing; it does no I/O |
 //! | `trees` | lists many directories with one request, while a reader waits |
 //! | `refresh` | lists single directories in the background |
 
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::{BYTES_PER_NAME, Since, Source, Tolerance, View};
-use demand::Walks;
+use demand::{TreeSize, Walks};
 use trees::SharedListing;
 
 /// Limit for background listing requests in flight, so that they do not slow down the requests that programs wait for.
@@ -45,8 +45,8 @@ impl View {
     /// Notes that a file was opened, which pays for the listings around it.
     pub fn note_open(&self, source: &Arc<Source>, path: &NamespacePath, asker: &Tolerance) {
         if let Some(directory) = path.parent_str().filter(|_| source.is_remote() && asker.since != Since::NEVER) {
-            self.planner.walks.lock().on_open(directory, asker.now_ms);
-            self.refresh_tree(source, directory, asker);
+            let step = self.planner.walks.lock().on_open(directory, asker);
+            step.into_iter().for_each(|step| self.list_tree_in_background(source, step));
         }
     }
 
@@ -56,11 +56,22 @@ impl View {
         path.parent_str().inspect(|directory| self.planner.walks.lock().on_create(directory));
     }
 
-    /// Counts a request to the store that a listing of `directory` would have saved.
-    pub(crate) fn note_wait(&self, source: &Arc<Source>, directory: &NamespacePath, asker: &Tolerance) {
+    /// Counts a request to the store that a listing of `directory` would have saved. The program has either asked for that
+    /// listing, or for a name there.
+    pub(crate) fn note_wait(
+        &self,
+        source: &Arc<Source>,
+        directory: &NamespacePath,
+        asker: &Tolerance,
+        is_listing: bool,
+    ) {
         let path_of = |top: &str| NamespacePath::parse(if top.is_empty() { "/" } else { top }).ok();
-        let size =
-            |top: &str| self.cache.tree_pages((source.id, path_of(top)?.relative_to(&source.path)?), asker.since);
+        let size = |top: &str| {
+            let top = path_of(top)?;
+            let top = (source.id, top.relative_to(&source.path)?);
+            let is_walked = is_listing && self.cache.is_listed_for_readers(top, asker.since);
+            Some(TreeSize { pages: self.cache.tree_pages(top, asker.since)?, is_walked })
+        };
         if !source.is_worth_listing() {
             return;
         }

@@ -50,13 +50,7 @@ impl View {
         }
     }
 
-    /// Lists the tree around a directory again, if the scan that has just used it would soon have to wait for that.
-    pub(super) fn refresh_tree(&self, source: &Arc<Source>, directory: &str, asker: &Tolerance) {
-        let step = self.planner.walks.lock().step_ahead(directory, asker);
-        step.into_iter().for_each(|step| self.list_tree_in_background(source, step));
-    }
-
-    fn list_tree_in_background(&self, source: &Arc<Source>, step: WalkStep<'_, SharedListing>) {
+    pub(super) fn list_tree_in_background(&self, source: &Arc<Source>, step: WalkStep<'_, SharedListing>) {
         let WalkStep { top, first, listing, pages_max } = step;
         let (view, source, top) = (self.shared(), Arc::clone(source), top.to_owned());
         self.runtime.spawn(async move {
@@ -76,14 +70,14 @@ impl View {
         let mut page = cached_page();
         if page.is_none() {
             let step = self.walk_around(source, directory, asker).or_else(|| {
-                self.note_wait(source, directory, asker);
+                self.note_wait(source, directory, asker, true);
                 self.walk_around(source, directory, asker)
             });
             page = self.list_until(source, step?, cached_page).await;
         }
         page.inspect(|_| {
-            self.planner.walks.lock().on_hit(directory.as_str());
-            self.refresh_tree(source, directory.as_str(), asker);
+            let step = self.planner.walks.lock().on_hit(directory.as_str(), asker);
+            step.into_iter().for_each(|step| self.list_tree_in_background(source, step));
         })
     }
 
@@ -105,7 +99,7 @@ impl View {
             && self.may_list(source, path)
             && self.list_around(source, path, ListedFor::Reader).await.is_ok()
         {
-            self.note_wait(source, &directory, asker);
+            self.note_wait(source, &directory, asker, false);
         }
     }
 

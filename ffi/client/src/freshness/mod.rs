@@ -8,16 +8,14 @@
 mod earlier_reads;
 mod scan;
 
-use crate::client::ClientInner;
-use crate::error::Error;
-use citius_wire::{EntryKind, FileInfo, Freshness, Operation, Outcome, Persistence, Status};
+use citius_wire::{EntryKind, FileInfo, Freshness, Persistence};
 use core::cell::Cell;
 use core::future::poll_fn;
 use core::hash::{BuildHasher, BuildHasherDefault, Hash};
 use core::pin::Pin;
 pub(crate) use earlier_reads::EarlierReads;
-pub(crate) use scan::Subject;
-use scan::{Scan, Sight};
+use scan::Sight;
+pub(crate) use scan::{Scan, Subject};
 use std::collections::HashMap;
 use std::hash::DefaultHasher;
 use std::time::{Duration, Instant, SystemTime};
@@ -44,6 +42,11 @@ thread_local! {
 }
 
 impl Asker {
+    /// The asker of the calls that this thread is polling.
+    pub(crate) fn current() -> Self {
+        ASKER.get()
+    }
+
     /// Runs `calls` on behalf of this asker.
     pub fn run<F: Future + Unpin>(self, mut calls: F) -> impl Future<Output = F::Output> {
         struct Restore(Asker);
@@ -86,12 +89,12 @@ impl Need {
         Self::of_work(walk_began.unwrap_or(now), walk_began.map_or(0, |_| Freshness::AGE_MS_MAX), now)
     }
 
-    fn of_work(since: Instant, scan_ms: u32, now: Instant) -> Self {
+    pub(crate) fn of_work(since: Instant, scan_ms: u32, now: Instant) -> Self {
         Self { now, since: since.max(before(now, Freshness::AGE_MS_MAX)), trusts_missing: true, scan_ms }
     }
 
     /// The need of a call in a scan that began at `began`. A client that asks the store has short scans.
-    fn in_scan(usual: Freshness, began: Instant, now: Instant) -> Self {
+    pub(crate) fn in_scan(usual: Freshness, began: Instant, now: Instant) -> Self {
         let need = Self::usual(usual, now);
         if usual.age_ms == 0 {
             return Self { since: began.max(before(now, Freshness::AGE_MS)), scan_ms: Freshness::AGE_MS, ..need };
@@ -129,7 +132,7 @@ pub(crate) struct Scans {
 }
 
 impl Scans {
-    fn of(&mut self, process: u32, now: Instant) -> &mut Scan {
+    pub(crate) fn of(&mut self, process: u32, now: Instant) -> &mut Scan {
         if self.by_process.len() > self.prune_at {
             self.by_process.retain(|_, scan| !scan.has_ended(now));
             self.prune_at = 2 * self.by_process.len();
@@ -138,7 +141,7 @@ impl Scans {
     }
 }
 
-fn sight_of(entries: &[FileInfo]) -> Sight {
+pub(crate) fn sight_of(entries: &[FileInfo]) -> Sight {
     let digest = entries.iter().fold(0, |digest: u32, info| {
         digest.wrapping_mul(31).wrapping_add(u128::from_le_bytes(info.version.0) as u32 | 1)
     });
@@ -147,75 +150,4 @@ fn sight_of(entries: &[FileInfo]) -> Sight {
         entries.iter().filter(|info| info.kind == EntryKind::File && info.persistence == Persistence::Persisted);
     let age_of = |newest_ms: u64| wall_ms().saturating_sub(newest_ms.saturating_add(TIME_RESOLUTION_MS));
     Sight { digest, age_min: stored.map(|info| info.modified_ms).max().map(age_of).map(Duration::from_millis) }
-}
-
-impl ClientInner {
-    fn usual_freshness(&self) -> Freshness {
-        Freshness::of(&self.dialer.login)
-    }
-
-    /// Changes the scan of the calling process. The S3 endpoint has none, because it cannot tell programs apart.
-    fn with_scan<T>(&self, change: impl FnOnce(&mut Scan, Instant) -> T) -> Option<T> {
-        let Asker::Process(process) = ASKER.get() else { return None };
-        let now = self.config.runtime.lease_time();
-        (!self.config.is_s3_endpoint() && self.config.fresh_since.is_none())
-            .then(|| change(self.scans.lock().of(process, now), now))
-    }
-
-    /// Decides how fresh the answer to a program's question must be.
-    pub(crate) fn need(&self, subject: Subject<'_>) -> Need {
-        let (usual, now) = (self.usual_freshness(), self.config.runtime.lease_time());
-        match (ASKER.get(), self.config.fresh_since) {
-            (Asker::Since(since), _) => return Need::of_work(since, Freshness::AGE_MS, now),
-            (_, Some(since)) => return Need::of_work(since, Freshness::AGE_MS_MAX, now),
-            _ => {}
-        }
-        let ask = |scan: &mut Scan, now| (scan.ask(subject, now), scan.follows_writer(), scan.seen_change(subject));
-        let (began, follows_writer, seen_change) = self.with_scan(ask).unwrap_or_default();
-        let need = match began {
-            Some(began) => Need::in_scan(usual, began, now),
-            None if subject.is_listing && !usual.trusts_missing => Need { since: now, ..Need::usual(usual, now) },
-            None => Need::usual(usual, now),
-        };
-        let since = seen_change.map_or(need.since, |at| at.max(need.since));
-        Need { since, trusts_missing: need.trusts_missing && (subject.is_listing || !follows_writer), ..need }
-    }
-
-    /// The operation that must lead a batch of reads with this need, if any.
-    pub(crate) fn within(&self, need: Need) -> Option<Operation> {
-        let freshness = need.freshness();
-        (freshness != self.usual_freshness()).then_some(Operation::Within(freshness))
-    }
-
-    /// Records the answer to a program's stat or open.
-    pub(crate) fn note_answer(&self, path: &str, answer: Result<&Outcome, &Error>) {
-        let info = match answer {
-            Ok(Outcome::Info(info)) => Some(info),
-            Ok(Outcome::Opened(opened)) => Some(&opened.info),
-            _ => None,
-        };
-        let is_missing = answer.is_err_and(|error| error.status() == Status::NotFound);
-        let sight = sight_of(info.map_or(&[], core::slice::from_ref));
-        self.with_scan(|scan, now| match is_missing || info.is_some_and(|info| info.kind == EntryKind::File) {
-            true => scan.note_answer(Subject { path, is_listing: false }, sight, now),
-            false => scan.note_more(sight, now),
-        });
-    }
-
-    /// Records a page of a program's listing.
-    pub(crate) fn note_page(&self, path: &str, is_first: bool, entries: &[FileInfo]) {
-        let sight = sight_of(entries);
-        self.with_scan(|scan, now| match is_first {
-            true => scan.note_answer(Subject { path, is_listing: true }, sight, now),
-            false => scan.note_more(sight, now),
-        });
-    }
-
-    pub(crate) fn note_walk(&self, top: &str) {
-        self.with_scan(|scan, now| scan.announce(top, now));
-    }
-
-    pub(crate) fn note_change(&self) {
-        self.with_scan(Scan::note_change);
-    }
 }

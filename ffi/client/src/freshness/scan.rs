@@ -46,7 +46,7 @@ impl Sight {
 }
 
 /// The recent calls of one process.
-pub(super) struct Scan {
+pub(crate) struct Scan {
     /// Answers that were fetched from this time on may be used.
     since: Instant,
     last_call: Instant,
@@ -106,7 +106,7 @@ impl Scan {
     }
 
     /// Call this before each question. Returns the beginning of the scan, if the question is a part of one.
-    pub(super) fn ask(&mut self, subject: Subject<'_>, now: Instant) -> Option<Instant> {
+    pub(crate) fn ask(&mut self, subject: Subject<'_>, now: Instant) -> Option<Instant> {
         if self.has_ended(now) {
             *self = Self::new(now);
         }
@@ -121,13 +121,13 @@ impl Scan {
 
     /// Whether the process reads files as another program writes them. It is then told of each new name, which no cached
     /// listing can have.
-    pub(super) fn follows_writer(&self) -> bool {
+    pub(crate) fn follows_writer(&self) -> bool {
         self.is_last_file_new && !self.has_changed
     }
 
     /// The time of the latest change by another program that the answer must not precede. A new file in the tree counts
     /// only for listings, because a program that scans what another has just written would wait for each file.
-    pub(super) fn seen_change(&self, subject: Subject<'_>) -> Option<Instant> {
+    pub(crate) fn seen_change(&self, subject: Subject<'_>) -> Option<Instant> {
         if self.has_changed {
             return None;
         }
@@ -141,12 +141,12 @@ impl Scan {
     }
 
     /// Records that the process is about to list every directory below `top`.
-    pub(super) fn announce(&mut self, top: &str, now: Instant) {
+    pub(crate) fn announce(&mut self, top: &str, now: Instant) {
         *self = Self { top: Some(top.trim_end_matches('/').to_owned()), ..Self::new(now) };
     }
 
     /// Records the answer about a file or a missing name, or the first page of a listing.
-    pub(super) fn note_answer(&mut self, subject: Subject<'_>, sight: Sight, now: Instant) {
+    pub(crate) fn note_answer(&mut self, subject: Subject<'_>, sight: Sight, now: Instant) {
         self.note_more(sight, now);
         if !subject.is_listing {
             self.is_last_file_new = sight.age_min.is_some_and(|age_min| age_min.is_zero());
@@ -175,7 +175,7 @@ impl Scan {
     }
 
     /// Records any other answer.
-    pub(super) fn note_more(&mut self, sight: Sight, now: Instant) {
+    pub(crate) fn note_more(&mut self, sight: Sight, now: Instant) {
         self.last_call = now;
         if let Some(written) = sight.written(now) {
             self.since = self.since.max(written);
@@ -184,7 +184,7 @@ impl Scan {
     }
 
     /// Records that the process has written, locked or created something.
-    pub(super) fn note_change(&mut self, now: Instant) {
+    pub(crate) fn note_change(&mut self, now: Instant) {
         (self.since, self.has_changed) = (now, true);
     }
 

@@ -232,8 +232,10 @@ impl Planner {
         if is_skipping && !is_dense && self.new_reads >= READS_PER_WAIT_MIN * self.waits {
             self.credit.granted_bytes += WAIT_BYTES;
         }
-        let Stride { skips, piece_bytes, deviation_bytes, .. } = cursor.stride;
-        let is_in_piece = skips >= STRIDE_SKIPS_MIN && end - start <= piece_bytes + 2 * deviation_bytes;
+        let Stride { skips, piece_bytes, deviation_bytes, fetched_skips, .. } = cursor.stride;
+        // A piece that was too large to be fetched ahead needs a window.
+        let is_in_piece =
+            fetched_skips >= skips.max(STRIDE_SKIPS_MIN) && end - start <= piece_bytes + 2 * deviation_bytes;
         let wanted_bytes = if !(is_sequential || is_skipping) || is_in_piece {
             0
         } else if cursor.reads < STEADY_READS_MIN && way_bytes < STEADY_BYTES_MIN {

@@ -214,6 +214,17 @@ fn a_block_is_completed_only_with_credit_and_room() {
     assert!(!planner.try_complete(1, 63 * MIB, &COLD));
 }
 
+#[test]
+fn each_pass_over_a_file_and_each_large_piece_of_a_stride_gets_a_window() {
+    for (step, length) in [(0, 1024), (1024, 300)] {
+        let reads = mibs((0..6).flat_map(|piece| piece * step..piece * step + length));
+        for piece in plans(reads, Outlook::Unknown, COLD).chunks(length as usize) {
+            let ahead: u64 = piece.iter().flat_map(|plan| &plan.ranges).map(|range| range.end - range.start).sum();
+            assert!(ahead >= length * MIB * 9 / 10, "{ahead} bytes of {length} MiB");
+        }
+    }
+}
+
 proptest! {
     /// Each run has an offset, a length of its reads, a step, and a number of reads. All reads wait, so gaps earn nothing.
     #[test]

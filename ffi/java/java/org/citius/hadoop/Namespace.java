@@ -35,7 +35,8 @@ final class Namespace {
     private final Cluster forLocations;
     /** Null unless the job may read from the store while Citius is away. */
     final Fallback fallback;
-    private volatile ListedMounts lastMounts = new ListedMounts(List.of(), System.nanoTime());
+    /** Null before the first call. The mounts of the paths of Citius never change. */
+    private volatile ListedMounts lastMounts;
 
     /** The paths of Citius. */
     Namespace(Client client) {
@@ -62,10 +63,10 @@ final class Namespace {
     }
 
     private static final class ListedMounts {
-        final List<Metadata.Mount> mounts;
+        final StoreMounts mounts;
         final long requestedNanos;
 
-        ListedMounts(List<Metadata.Mount> mounts, long requestedNanos) {
+        ListedMounts(StoreMounts mounts, long requestedNanos) {
             this.mounts = mounts;
             this.requestedNanos = requestedNanos;
         }
@@ -81,13 +82,12 @@ final class Namespace {
     }
 
     Route route(String path) throws IOException {
-        if (!isStore()) {
-            return new Route(store, ALL_OF_CITIUS, path);
+        ListedMounts listed = lastMounts;
+        if (listed == null || isStore()) {
+            long now = System.nanoTime();
+            lastMounts = listed = new ListedMounts(new StoreMounts(store, isStore() ? client.mounts() : ALL_OF_CITIUS), now);
         }
-        long now = System.nanoTime();
-        ListedMounts listed = new ListedMounts(client.mounts(), now);
-        lastMounts = listed;
-        return new Route(store, listed.mounts, path);
+        return new Route(listed.mounts, path, false);
     }
 
     /**
@@ -97,7 +97,8 @@ final class Namespace {
     <T> T lookUp(String path, Mounted<T> mounted, Unmounted<T> unmounted) throws IOException {
         return unlessAway(() -> {
             ListedMounts last = lastMounts;
-            Route assumed = System.nanoTime() - last.requestedNanos < MOUNTS_AGE_NANOS_MAX ? Route.assumed(store, last.mounts, path) : null;
+            boolean isRecent = isStore() && last != null && System.nanoTime() - last.requestedNanos < MOUNTS_AGE_NANOS_MAX;
+            Route assumed = isRecent ? new Route(last.mounts, path, true) : null;
             if (assumed != null && assumed.mount != null && assumed.edges().isEmpty()) {
                 try {
                     return mounted.call(assumed);

@@ -1,14 +1,10 @@
 package org.citius.hadoop;
 
 import java.io.IOException;
-import java.util.ArrayList;
-import java.util.Comparator;
-import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
-import java.util.TreeSet;
 import org.citius.Metadata;
 
 /**
@@ -31,9 +27,6 @@ final class Route {
     /** Schemes that name the same stores as another one. */
     private static final Map<String, String> SYNONYMS = Map.of("s3a", S3, "s3n", S3, "gcs", "gs",
             "abfs", AZURE, "abfss", AZURE, "wasb", AZURE, "wasbs", AZURE, "azure", AZURE);
-    /** Between mounts of one prefix, the choice must be the same in every process, and in the S3 endpoint. */
-    private static final Comparator<Metadata.Mount> BEST_FIRST = Comparator.<Metadata.Mount>comparingInt(mount -> -prefixOf(mount).length())
-            .thenComparing(mount -> mount.isReadOnly).thenComparing(mount -> mount.path);
 
     /** The path within the store. */
     final String path;
@@ -44,34 +37,14 @@ final class Route {
     /** Whether the list of mounts may be outdated, so that each answer must show that it is from this mount. */
     final boolean isAssumed;
 
-    private final String store;
-    private final List<Metadata.Mount> mounts;
-    private final List<Metadata.Mount> mountsOfStore = new ArrayList<>();
+    private final StoreMounts mounts;
 
-    /** The store is as of {@link #storeOf}. Throws if its name does not tell which server is meant. */
-    Route(String store, List<Metadata.Mount> mounts, String path) throws IOException {
-        this(store, mounts, path, false);
-    }
-
-    static Route assumed(String store, List<Metadata.Mount> mounts, String path) throws IOException {
-        return new Route(store, mounts, path, true);
-    }
-
-    private Route(String store, List<Metadata.Mount> mounts, String path, boolean isAssumed) throws IOException {
-        this.isAssumed = isAssumed;
-        this.store = store;
+    Route(StoreMounts mounts, String path, boolean isAssumed) {
         this.mounts = mounts;
         this.path = path;
-        for (Metadata.Mount candidate : mounts) {
-            String[] parts = candidate.uri.split("://|/", 3);
-            if (candidate.uri.contains("://") && storeOf(parts[0], parts[1]).equals(store)) {
-                mountsOfStore.add(candidate);
-            }
-        }
-        mountsOfStore.sort(BEST_FIRST);
-        keepOneServer();
-        mount = mountOf(path);
-        name = mount == null ? null : move(path, prefixOf(mount), mount.path);
+        this.isAssumed = isAssumed;
+        mount = mounts.mountOf(path);
+        name = mount == null ? null : mounts.nameIn(mount, path);
     }
 
     /** The one scheme that stands for all schemes of a kind of store. */
@@ -105,23 +78,13 @@ final class Route {
 
     /** The edges below this path, at any depth. */
     Set<String> edges() {
-        Set<String> edges = new TreeSet<>();
-        for (Metadata.Mount outer : mountsOfStore) {
-            edges.add(prefixOf(outer));
-            for (Metadata.Mount inner : mounts) {
-                if (contains(outer.path, inner.path)) {
-                    edges.add(move(inner.path, outer.path, prefixOf(outer)));
-                }
-            }
-        }
-        edges.removeIf(edge -> edge.equals(path) || !contains(path, edge) || mountOf(edge) == mountOf(parentOf(edge)));
-        return edges;
+        return mounts.edgesBelow(path);
     }
 
     /** Throws unless the path and all below it have one mount, or none. */
     void checkNoEdges(String action) throws IOException {
         for (String edge : edges()) {
-            throw new IOException("cannot " + action + " " + store + path + ", because a mount of Citius begins or ends at "
+            throw new IOException("cannot " + action + " " + mounts.store + path + ", because a mount of Citius begins or ends at "
                     + edge + ": see `citius mount ls`, and " + action + " the parts on each side by themselves");
         }
     }
@@ -129,7 +92,7 @@ final class Route {
     /** Throws unless a rename to exactly this target stays within one mount, or outside of all. */
     void checkRename(Route target) throws IOException {
         if (!hasMountOf(target) || isMountPoint() || target.isMountPoint()) {
-            throw new IOException("cannot rename " + store + path + " to " + target.path + " across the edge of a mount of"
+            throw new IOException("cannot rename " + mounts.store + path + " to " + target.path + " across the edge of a mount of"
                     + " Citius: copy and delete it, or mount a directory above both; see `citius mount ls`");
         }
         checkNoEdges("rename");
@@ -144,49 +107,13 @@ final class Route {
         return directory.equals("/") ? "/" + name : directory + "/" + name;
     }
 
-    /** Two servers can have buckets of one name. As in the S3 endpoint, the one that is mounted under that name is meant. */
-    private void keepOneServer() throws IOException {
-        String named = store.substring(store.indexOf("://") + 2);
-        mountsOfStore.stream().filter(own -> move(prefixOf(own), "/", named).equals(own.path)).findFirst()
-                .ifPresent(own -> mountsOfStore.removeIf(other -> !other.server.equals(own.server)));
-        for (Metadata.Mount other : mountsOfStore) {
-            if (!other.server.equals(mountsOfStore.get(0).server)) {
-                throw new IOException("the mounts at " + mountsOfStore.get(0).path + " and " + other.path + " have " + store
-                        + " on different servers: choose one with `citius mount add " + shellWord(named) + " "
-                        + shellWord(store) + "`");
-            }
-        }
-    }
-
-    /** Quotes a name for a command that a message advises. */
-    private static String shellWord(String text) {
-        return text.matches("[\\w./:@-]+") ? text : "'" + text.replace("'", "'\\''") + "'";
-    }
-
-    private Metadata.Mount mountOf(String storePath) {
-        for (Metadata.Mount candidate : mountsOfStore) {
-            if (contains(prefixOf(candidate), storePath)) {
-                String inCitius = move(storePath, prefixOf(candidate), candidate.path);
-                if (mounts.stream().noneMatch(inner -> inner.path.length() > candidate.path.length() && contains(inner.path, inCitius))) {
-                    return candidate;
-                }
-            }
-        }
-        return null;
-    }
-
-    private static String prefixOf(Metadata.Mount mount) {
-        String[] parts = mount.uri.split("://|/", 3);
-        return parts.length < 3 ? "/" : "/" + parts[2].replaceAll("^/+|/+$", "");
-    }
-
-    private static boolean contains(String directory, String path) {
+    static boolean contains(String directory, String path) {
         return path.startsWith(directory)
                 && (directory.length() == 1 || path.length() == directory.length() || path.charAt(directory.length()) == '/');
     }
 
     /** The path that one at or below a directory has if that directory is somewhere else. */
-    private static String move(String path, String from, String to) {
+    static String move(String path, String from, String to) {
         return path.equals(from) ? to : childOf(to, path.substring(childOf(from, "").length()));
     }
 }

@@ -23,7 +23,8 @@ final class StoreUriTests {
 
     private static void assertName(String expected, String path) throws IOException {
         URI uri = URI.create(path);
-        assertEquals(expected, new Route(Route.storeOf(uri.getScheme(), uri.getAuthority()), MOUNTS, uri.getPath()).name, path);
+        StoreMounts mounts = new StoreMounts(Route.storeOf(uri.getScheme(), uri.getAuthority()), MOUNTS);
+        assertEquals(expected, new Route(mounts, uri.getPath(), false).name, path);
     }
 
     @Test
@@ -47,8 +48,8 @@ final class StoreUriTests {
     void bucketsOfOneNameOnTwoServersAreRefusedUntilOneIsMountedUnderThatName() throws IOException {
         Metadata.Mount amazon = new Metadata.Mount(0, "/amazon", false, "s3://b", "");
         Metadata.Mount other = new Metadata.Mount(0, "/other", false, "s3://b/p", "http://other");
-        assertThrows(IOException.class, () -> new Route("s3://b", List.of(amazon, other), "/p/k"));
+        assertThrows(IOException.class, () -> new StoreMounts("s3://b", List.of(amazon, other)));
         Metadata.Mount named = new Metadata.Mount(0, "/b", true, "s3://b", "");
-        assertEquals("/amazon/p/k", new Route("s3://b", List.of(amazon, other, named), "/p/k").name);
+        assertEquals("/amazon/p/k", new Route(new StoreMounts("s3://b", List.of(amazon, other, named)), "/p/k", false).name);
     }
 }

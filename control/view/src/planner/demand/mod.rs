@@ -26,6 +26,8 @@ const CREDIT_MAX: i64 = 4 * PAGE_COST;
 /// A tree whose size can be estimated gets all its pages, if it has at most this many for each subdirectory that was
 /// waited for.
 const PAGES_PER_BRANCH: u32 = 4;
+/// The same for a program that has listed the top, and now lists its subdirectories. It seldom stops halfway.
+const PAGES_PER_WALKED_BRANCH: u32 = 32;
 /// The most pages that are granted at once, if their entries serve for only a second.
 const SHORT_PAGES_MAX: u32 = 8;
 /// A request waits for at most this many pages of a tree that is listed from its start.
@@ -47,7 +49,7 @@ const WALKS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("it is not zero")
 /// counts for all trees around it. The smallest tree is the directory alone, for which each wait for a name counts. `T`
 /// is the recursive listing of a tree.
 ///
-/// The waste is bounded: in one period a tree gets `TRIAL_PAGES` twice, at most `PAGES_PER_BRANCH` for each wait,
+/// The waste is bounded: in one period a tree gets `TRIAL_PAGES` twice, at most `PAGES_PER_WALKED_BRANCH` for each wait,
 /// pages of its top directory for twice the price of the waits, and pages
 /// for half the price of the requests that it has saved. A period also ends at a request for which its listing is too old.
 pub(super) struct Walks<T>(LruCache<String, Walk<T>>);
@@ -120,6 +122,15 @@ enum Extent {
     Whole,
 }
 
+/// The cache's knowledge of a tree.
+#[derive(Clone, Copy)]
+pub(super) struct TreeSize {
+    /// The estimated pages of its recursive listing.
+    pub(super) pages: usize,
+    /// Whether the request is a listing, and the top was listed recently enough for it.
+    pub(super) is_walked: bool,
+}
+
 /// Tells the caller which recursive listing to continue, because its next pages may contain the requested directory.
 pub(super) struct WalkStep<'a, T> {
     pub(super) top: &'a str,
@@ -161,6 +172,15 @@ fn pages_max(asker: &Tolerance) -> u32 {
 impl<T: Clone + Default> Walk<T> {
     fn is_too_old_for(&self, asker: &Tolerance) -> bool {
         self.began_ms.is_some_and(|began_ms| asker.is_later_than(began_ms))
+    }
+
+    fn may_serve(&self, directory: &str, asker: &Tolerance) -> bool {
+        let is_covered = match &self.extent {
+            Extent::Nothing => false,
+            Extent::From(first) => *directory >= **first,
+            Extent::Whole => true,
+        };
+        is_covered && self.began_ms.is_none_or(|began_ms| asker.since.accepts(began_ms))
     }
 
     /// Begins a new period if the last one is over. Returns false if the tree is of no use to the request: its listing
@@ -233,7 +253,7 @@ impl<T: Clone + Default> Walks<T> {
 
     /// Returns a new listing of a tree around a directory, if a scan has used the last one so much that it has paid off,
     /// and will soon be unable to use it.
-    pub(super) fn step_ahead<'a>(&mut self, directory: &'a str, asker: &Tolerance) -> Option<WalkStep<'a, T>> {
+    fn step_ahead<'a>(&mut self, directory: &'a str, asker: &Tolerance) -> Option<WalkStep<'a, T>> {
         let is_due = |walk: &Walk<T>| {
             let is_aging = walk.began_ms.is_some_and(|began_ms| asker.now_ms >= began_ms + asker.lifetime_ms / 3 * 2);
             is_aging
@@ -251,14 +271,13 @@ impl<T: Clone + Default> Walks<T> {
         Some(WalkStep { top, first, listing: walk.listing.clone(), pages_max: pages as usize })
     }
 
-    /// Counts a wait for a directory in the mount at `root`. The largest tree that has earned it gets pages. `pages_of`
-    /// estimates the size of a tree. For a tree without an estimate, returns its top and the pages of that one directory
-    /// for which the waits have paid.
+    /// Counts a wait for a directory in the mount at `root`. The largest tree that has earned it gets pages. For a tree
+    /// of unknown size, returns its top and the pages of that one directory for which the waits have paid.
     pub(super) fn on_wait<'a>(
         &mut self,
         (root, directory): (&str, &'a str),
         asker: &Tolerance,
-        pages_of: impl Fn(&str) -> Option<usize>,
+        size_of: impl Fn(&str) -> Option<TreeSize>,
     ) -> Option<(&'a str, u32)> {
         let mut unsized_tree = None;
         for top in ancestors(directory).filter(|top| top.len() >= root.trim_end_matches('/').len()) {
@@ -271,14 +290,16 @@ impl<T: Clone + Default> Walks<T> {
             let has_doubled =
                 is_branch && branches.is_multiple_of(WAITS_MIN) && (branches / WAITS_MIN).is_power_of_two();
             let is_known = core::mem::take(&mut walk.has_paid) && walk.extent == Extent::Nothing;
-            let pages_max = pages_max(asker).min(branches * PAGES_PER_BRANCH);
             let is_scattered = waits >= WAITS_MIN && (2..waits).contains(&branches);
-            let size = if has_doubled || is_known { pages_of(top) } else { None };
+            let size = if has_doubled || is_known { size_of(top) } else { None };
+            let is_walked = has_doubled && size.is_some_and(|size| size.is_walked);
+            let per_branch = if is_walked { PAGES_PER_WALKED_BRANCH } else { PAGES_PER_BRANCH };
+            let pages_max = pages_max(asker).min(branches * per_branch);
             if has_doubled && size.is_none() && branches >= LISTING_PRICE {
                 unsized_tree = Some((top, branches / LISTING_PRICE));
             }
             let (extent, pages) = match &walk.extent {
-                _ if size.is_some_and(|pages| pages <= pages_max as usize) => (Extent::Whole, pages_max),
+                _ if size.is_some_and(|size| size.pages <= pages_max as usize) => (Extent::Whole, pages_max),
                 Extent::Nothing if ascending >= ASCENDING_MIN => (Extent::From(directory.to_owned()), TRIAL_PAGES),
                 Extent::Nothing if is_scattered => (Extent::Whole, TRIAL_PAGES),
                 Extent::From(first) if is_scattered && *directory < **first => (Extent::Whole, TRIAL_PAGES),
@@ -317,11 +338,13 @@ impl<T: Clone + Default> Walks<T> {
     }
 
     /// Records an open in `directory`. That keeps its background listing going and pays for listings, but starts none.
-    pub(super) fn on_open(&mut self, directory: &str, now_ms: u64) {
+    /// Returns the tree to list again now, if any.
+    pub(super) fn on_open<'a>(&mut self, directory: &'a str, asker: &Tolerance) -> Option<WalkStep<'a, T>> {
         if let Some(Walk { names, .. }) = self.0.get_mut(directory) {
-            (names.used_ms, names.opens) = (now_ms, names.opens.map(|opens| opens.saturating_add(1)));
+            (names.used_ms, names.opens) = (asker.now_ms, names.opens.map(|opens| opens.saturating_add(1)));
         }
-        self.earn(directory, 1);
+        self.earn(directory, 1, asker);
+        self.step_ahead(directory, asker)
     }
 
     /// Takes back the wait of the lookup that has preceded a create.
@@ -367,17 +390,20 @@ impl<T: Clone + Default> Walks<T> {
         walk.begin(extent, u32::MAX, &Tolerance { lifetime_ms, ..*asker });
     }
 
-    /// Records that a directory listing was served from the cache.
-    pub(super) fn on_hit(&mut self, directory: &str) {
-        self.earn(directory, LISTING_PRICE.into());
+    /// Records that a directory listing was served from the cache. Returns the tree to list again now, if any.
+    pub(super) fn on_hit<'a>(&mut self, directory: &'a str, asker: &Tolerance) -> Option<WalkStep<'a, T>> {
+        self.earn(directory, LISTING_PRICE.into(), asker);
+        self.step_ahead(directory, asker)
     }
 
-    /// Credits the price of a saved request to each tree around a directory, whose listing may then go a little further.
-    fn earn(&mut self, directory: &str, price: i64) {
-        for top in ancestors(directory) {
-            if let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.extent != Extent::Nothing) {
+    /// Credits the price of a saved request to the smallest tree that may have served it, whose listing may then go a little
+    /// further. If the trees around it earned too, each would be listed again for the same files.
+    fn earn(&mut self, directory: &str, price: i64, asker: &Tolerance) {
+        for top in ancestors(directory).rev() {
+            if let Some(walk) = self.0.peek_mut(top).filter(|walk| walk.may_serve(directory, asker)) {
                 walk.credit += if walk.credit < CREDIT_MAX { price } else { 0 };
                 walk.saved += price;
+                return;
             }
         }
     }
@@ -411,191 +437,4 @@ impl<T: Clone + Default> Walks<T> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{AgeLimit, ScanStarts, SyncInterval};
-
-    /// A request in a mount whose periods take a millisecond.
-    fn at(now_ms: u64) -> Tolerance {
-        Tolerance::of_interval(SyncInterval::Millis(2), now_ms)
-    }
-
-    /// A request with an automatic sync interval, in a scan that began at `since_ms` unless `scan_ms` is 0.
-    fn since(since_ms: u64, now_ms: u64, scan_ms: u32) -> Tolerance {
-        let freshness = Freshness { age_ms: (now_ms - since_ms) as u32, trusts_missing: true, scan_ms, start_id: 0 };
-        Tolerance::new(
-            SyncInterval::Automatic,
-            AgeLimit::Zero.within(Some(freshness), &ScanStarts::default(), now_ms),
-            now_ms,
-        )
-    }
-
-    /// Lists a tree of 100 pages for a scan in any order, which then uses it.
-    fn after_an_epoch() -> Walks<()> {
-        let (mut walks, scan) = (Walks::default(), since(0, 10, 30_000));
-        for miss in 0..48 {
-            walks.on_wait(("/top", &format!("/top/{}", 999 - miss)), &scan, |_| Some(100));
-        }
-        for _ in 0..100 {
-            assert!(walks.take_page("/top", 10));
-            walks.on_page("/top");
-        }
-        (0..1000).for_each(|_| walks.on_hit("/top/1"));
-        walks
-    }
-
-    #[test]
-    fn a_new_scan_has_a_tree_that_paid_off_listed_again_at_its_first_wait() {
-        for now_ms in [5_000, 500_000] {
-            let mut walks = after_an_epoch();
-            assert!(walks.step("/top/1", &since(now_ms - 1_000, now_ms, 0)).is_none(), "one stat lists no large tree");
-            assert!(walks.step("/top/1", &since(now_ms - 1_000, now_ms, 30_000)).is_some());
-            assert_eq!(walks.pages("/top"), Some(0));
-        }
-    }
-
-    #[test]
-    fn a_tree_that_pays_off_is_listed_again_before_its_scan_would_wait() {
-        let mut walks = after_an_epoch();
-        assert!(walks.step_ahead("/top/1", &since(0, 19_000, 30_000)).is_none());
-        assert!(walks.step_ahead("/top/1", &since(20_000, 21_000, 0)).is_none(), "only a scan will use it");
-        assert_eq!(walks.step_ahead("/top/1", &since(0, 21_000, 30_000)).map(|step| step.pages_max), Some(100));
-        assert!(walks.take_page("/top", 21_000));
-        walks.on_page("/top");
-        assert!(walks.step_ahead("/top/1", &since(20_000, 45_000, 30_000)).is_none(), "that one has saved nothing");
-    }
-
-    #[test]
-    fn a_small_tree_is_listed_at_the_first_wait_once_a_part_of_it_has_paid_off() {
-        for (pages, is_listed) in [(4, true), (5, false)] {
-            let mut walks = Walks::<()>::default();
-            assert!(["/top/1", "/top/2", "/top/3"].map(|path| wait(&mut walks, path, 0, |_| None))[2].is_some());
-            walks.on_page("/top");
-            (0..2).for_each(|_| walks.on_hit("/top/4"));
-            assert_eq!(wait(&mut walks, "/top/9", 5, |top| (top == "/top").then_some(pages)).is_some(), is_listed);
-        }
-    }
-
-    #[test]
-    fn an_announced_walk_serves_each_request_that_accepts_its_first_page() {
-        let mut walks = Walks::<()>::default();
-        walks.on_announced(("/top", ""), &since(100, 100, 1_000));
-        assert!(walks.take_page("/top", 120));
-        walks.on_page("/top");
-        walks.on_announced(("/top", "b"), &since(110, 5_000, 1_000));
-        assert_eq!(walks.pages("/top"), Some(1));
-        walks.on_announced(("/top", "b"), &since(121, 5_000, 1_000));
-        assert_eq!(walks.pages("/top"), Some(0));
-    }
-
-    #[test]
-    fn a_single_request_does_not_end_the_listing_of_a_long_scan() {
-        let mut walks = after_an_epoch();
-        walks.on_wait(("/top", "/top/1"), &since(4_000, 5_000, 0), |_| None);
-        assert!(walks.step("/top/1", &since(0, 5_000, 30_000)).is_some());
-        assert_eq!(walks.pages("/top"), Some(100));
-    }
-
-    #[test]
-    fn the_opens_of_one_scan_pay_for_the_next_listing_of_their_directory() {
-        let mut walks = Walks::<()>::default();
-        assert_eq!((1..=6).find(|_| walks.on_wait_for_name("/d", &since(0, 10, 30_000))), Some(6));
-        (0..1200).for_each(|_| walks.on_open("/d", 3_000));
-        assert!(!walks.on_wait_for_name("/d", &since(2_000, 3_000, 0)), "that listing still serves the scan");
-        assert!(walks.on_wait_for_name("/d", &since(2_000, 3_001, 30_000)));
-        assert_eq!([10, 3_001].map(|task_ms| walks.pages_earned("/d", task_ms, 3_001)), [None, Some(100)]);
-        assert_eq!(walks.pages_earned("/d", 3_001, 6_000), None, "an idle directory costs nothing");
-    }
-
-    fn wait<'a>(
-        walks: &mut Walks<()>,
-        directory: &'a str,
-        now_ms: u64,
-        size: impl Fn(&str) -> Option<usize>,
-    ) -> Option<WalkStep<'a, ()>> {
-        let asker = at(now_ms);
-        walks.step(directory, &asker).or_else(|| {
-            walks.on_wait(("/", directory), &asker, size);
-            walks.step(directory, &asker)
-        })
-    }
-
-    #[test]
-    fn a_tree_of_small_directories_gets_a_trial_and_is_listed_again_only_if_that_has_paid() {
-        for (hits, is_repeated) in [(1, false), (2, true)] {
-            let mut walks = Walks::default();
-            let waits = ["/a/env/z", "/a/env/z/c", "/a/env/y", "/a/env/y/c", "/a/env/y/d", "/a/env/y/d/c"];
-            let tops = waits.map(|directory| wait(&mut walks, directory, 0, |_| None).map(|step| step.top));
-            assert_eq!(tops, [None, None, None, None, None, Some("/a/env")]);
-            assert!(walks.take_page("/a/env", 0));
-            walks.on_page("/a/env");
-            (0..hits).for_each(|_| walks.on_hit("/a/env/x"));
-            assert_eq!(wait(&mut walks, "/a/env/z", 1_000_000, |_| None).is_some(), is_repeated);
-        }
-    }
-
-    #[test]
-    fn no_request_waits_for_a_tree_whose_listing_has_stalled() {
-        let mut walks = Walks::<()>::default();
-        walks.on_announced(("/top", ""), &at(0));
-        let before = walks.pages("/top");
-        walks.on_page("/top");
-        assert!(!walks.end_if_stalled("/top", before) && walks.step("/top/a", &at(0)).is_some());
-        assert!(walks.end_if_stalled("/top", walks.pages("/top")) && walks.step("/top/a", &at(0)).is_none());
-    }
-
-    #[test]
-    fn waits_for_names_earn_their_directory_pages_until_it_is_idle() {
-        let mut walks = Walks::<()>::default();
-        assert!((0..100).all(|now_ms| !walks.on_wait_for_name("/polled", &at(now_ms))));
-        for _ in 0..100 {
-            assert!(!walks.on_wait_for_name("/written", &at(0)));
-            walks.on_create("/written");
-        }
-        assert_eq!(Vec::from_iter((1..=11).filter(|_| walks.on_wait_for_name("/d", &at(0)))), [6]);
-        assert!(!walks.on_wait_for_name("/d", &at(5)), "the task outlasts the period");
-        walks.on_open("/d", 9);
-        assert_eq!([9, 10].map(|late_ms| walks.pages_earned("/d", 0, IDLE_TIMEOUT_MS + late_ms)), [Some(2), None]);
-        walks.on_task_end("/d", 0);
-        assert!(!walks.on_wait_for_name("/d", &at(5)) && walks.pages_earned("/d", 0, 5).is_none());
-    }
-
-    #[test]
-    fn a_walk_in_any_order_lists_its_whole_tree_the_later_the_larger_that_is() {
-        let misses = |pages| {
-            let mut walks = Walks::<()>::default();
-            let size = |_: &str| Some(pages);
-            (1..200).find(|miss| {
-                let path = format!("/top/{}", 999 - miss);
-                wait(&mut walks, &path, 0, size).is_some_and(|step| step.first == "/top/!")
-            })
-        };
-        assert_eq!([1, 21, 90, 1000].map(misses), [Some(6), Some(6), Some(24), None]);
-    }
-
-    #[test]
-    fn a_walk_gets_pages_only_while_they_save_listings() {
-        let pages = |order: &mut dyn Iterator<Item = u32>, directories_per_page: u32| {
-            let mut walks = Walks::<()>::default();
-            let mut cached = 0..0;
-            let mut pages = 0;
-            for (number, path) in order.map(|number| (number, format!("/top/{number:03}"))) {
-                if !cached.contains(&number)
-                    && wait(&mut walks, &path, 0, |_| None).is_some_and(|step| walks.take_page(step.top, 0))
-                {
-                    let start = if pages == 0 { number } else { cached.end };
-                    (cached, pages) = (start..start + directories_per_page, pages + 1);
-                }
-                if cached.contains(&number) {
-                    walks.on_hit(&path);
-                }
-            }
-            pages
-        };
-        assert_eq!([10, 1, 0].map(|per_page| pages(&mut (0..202), per_page)), [20, 4, 2]);
-        assert_eq!(
-            [pages(&mut (0..2), 10), pages(&mut (0..200).rev(), 10), pages(&mut (0..900).step_by(50), 10)],
-            [0, 0, 3]
-        );
-    }
-}
+mod tests;
