@@ -9,7 +9,8 @@
 //! Read-ahead ignores errors. They show up when the bytes are read.
 //!
 //! Expected cost: read-ahead adds no work to a read of bytes that are already mapped and verified. Any other read takes
-//! one lock. A long sequential scan sends one prefetch request per 16 MiB.
+//! one lock. A long sequential scan sends a request for each 8 or 16 MiB, and up to four times as many while it waits for
+//! the store.
 
 mod credit;
 pub(crate) mod method;
@@ -50,7 +51,7 @@ impl FileState {
         let at =
             Conditions { has_waited: version.has_waited.swap(false, Ordering::Relaxed), ..self.conditions(version) };
         let mut planner = self.planner.lock();
-        let Plan { ranges, advance, wants_block, sequence_bytes } =
+        let Plan { ranges, advance, is_awaited, wants_block, sequence_bytes } =
             planner.plan(read, outlook, &at, || self.client.config.runtime.now());
         if read.end >= version.info.length && sequence_bytes > 0 {
             self.client.read_ahead_shares.lock().leave(self);
@@ -65,7 +66,9 @@ impl FileState {
         // Do not map upcoming blocks if the bytes are being streamed. The receiver may be slow, and the worker cannot
         // evict a block while it is mapped.
         if !advance.is_empty() && !matches!(outlook, Outlook::StreamedUntil(_)) {
-            self.map_blocks(version, index + 1, advance.end.min(at.block(u64::from(index) + at.blocks_ahead).end));
+            // Mapping a block fetches its missing bytes in the largest requests, and may overtake the smaller ones below.
+            let end = if is_awaited { advance.start } else { advance.end };
+            self.map_blocks(version, index + 1, end.min(at.block(u64::from(index) + at.blocks_ahead).end));
         }
         let requests = ranges.into_iter().flat_map(|range| requests_for(version, range)).collect();
         self.send_in_background(requests, (!advance.is_empty()).then_some(advance));

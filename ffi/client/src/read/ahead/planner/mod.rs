@@ -28,7 +28,11 @@ const STREAM_WINDOW_BYTES: u64 = 32 << 20;
 /// largest request that a worker sends.
 pub(super) const STEP_BYTES_MIN: u64 = 256 << 10;
 const STEP_BYTES_MAX: u64 = 16 << 20;
+/// The requests into which a window is split, and the same while its reader keeps waiting for the store.
 const REQUESTS_PER_WINDOW: u64 = 32;
+const REQUESTS_PER_AWAITED_WINDOW: u64 = 128;
+/// The first window in one large read call.
+const NEEDED_BYTES_MAX: u64 = REQUESTS_PER_AWAITED_WINDOW * STEP_BYTES_MAX;
 /// A wait for a store takes about as long as receiving this many bytes, so it is not worth splitting twice as many.
 const WAIT_BYTES: u64 = 1 << 20;
 /// The longest gap that a cursor skips.
@@ -92,6 +96,8 @@ pub struct Plan {
     /// The part of a forward window that those ranges make up. Pass it to [`Planner::record_answer`] when they have
     /// arrived.
     pub advance: Range<u64>,
+    /// Whether the reader has recently caught up with its window.
+    pub is_awaited: bool,
     /// Whether to fetch the whole block of the read, if idle memory allows.
     pub wants_block: bool,
     /// The bytes that the program has read in order up to here, or 0 if gaps make up over a quarter of them.
@@ -249,16 +255,24 @@ impl Planner {
         let paid = self.credit.paid_around(&fetched);
         let paid_bytes = if cursor.is_backward() { start - paid.start } else { paid.end - end };
         let window_bytes = wanted_bytes.min(room_bytes).min(paid_bytes + left_bytes);
-        let mut plan = Plan { sequence_bytes: if is_sequential { way_bytes } else { 0 }, ..Plan::default() };
+        let is_awaited = cursor.window.growth_bytes() >= at.block_bytes;
+        let request_bytes = window_bytes / if is_awaited { REQUESTS_PER_AWAITED_WINDOW } else { REQUESTS_PER_WINDOW };
+        let mut plan =
+            Plan { sequence_bytes: if is_sequential { way_bytes } else { 0 }, is_awaited, ..Plan::default() };
         if cursor.is_backward() && window_bytes > 0 {
             let ahead = start.saturating_sub(window_bytes).next_multiple_of(step_of(window_bytes))..fetched.start;
             cursor.fetched.start = ahead.start.min(fetched.start);
-            plan.ranges.extend(split(ahead, window_bytes).rev());
+            plan.ranges.extend(split(ahead, request_bytes).rev());
         } else {
             let guessed = at.window_end(end, window_bytes);
             let until = match outlook {
                 Outlook::Unknown => guessed,
-                Outlook::NeededUntil(_) => guessed.max(cursor.needed_until.min(end + room_bytes)),
+                Outlook::NeededUntil(_) => {
+                    // These bytes are no guess, so they need not wait for the window to grow.
+                    let memory_bytes =
+                        if at.blocks_ahead == 0 { 0 } else { self.share_bytes.unwrap_or(at.memory_bytes) };
+                    guessed.max(cursor.needed_until.min(end + memory_bytes.min(NEEDED_BYTES_MAX).max(room_bytes)))
+                }
                 Outlook::StreamedUntil(until) => {
                     let window_bytes = STREAM_WINDOW_BYTES + cursor.window.growth_bytes();
                     at.window_end(end, window_bytes.min(room_bytes)).min(until)
@@ -268,7 +282,7 @@ impl Planner {
                 (plan.advance, cursor.fetched.end) = (fetched.end..until, until);
                 self.unanswered.push(plan.advance.clone());
                 if until == guessed && !matches!(outlook, Outlook::StreamedUntil(_)) {
-                    plan.ranges.extend(split(plan.advance.clone(), window_bytes));
+                    plan.ranges.extend(split(plan.advance.clone(), request_bytes));
                 } else {
                     plan.ranges.push(plan.advance.clone());
                 }
@@ -405,8 +419,8 @@ fn step_of(window_bytes: u64) -> u64 {
 
 /// Splits a part of a window into the ranges that are fetched in parallel. The credit keeps a young window short, and it
 /// grows only as its bytes arrive. Many small requests bring them sooner than a few large ones.
-fn split(range: Range<u64>, window_bytes: u64) -> impl DoubleEndedIterator<Item = Range<u64>> {
-    let step = (window_bytes / REQUESTS_PER_WINDOW).next_power_of_two().clamp(2 * WAIT_BYTES, STEP_BYTES_MAX);
+fn split(range: Range<u64>, request_bytes: u64) -> impl DoubleEndedIterator<Item = Range<u64>> {
+    let step = request_bytes.next_power_of_two().clamp(2 * WAIT_BYTES, STEP_BYTES_MAX);
     let pieces = range.start / step..range.end.div_ceil(step);
     let piece = move |index: u64| (index * step).max(range.start)..((index + 1) * step).min(range.end);
     pieces.map(piece).filter(|piece| !piece.is_empty())

@@ -130,6 +130,29 @@ fn the_guesses_of_the_kernel_earn_nothing() {
 }
 
 #[test]
+fn a_window_has_small_requests_only_while_its_reader_waits() {
+    let largest_mib = |has_answers| {
+        let mut planner = Planner::default();
+        let plan = |read| {
+            let plan = planner.plan(&read, Outlook::Unknown, &COLD, Instant::now);
+            planner.record_answer(if has_answers { &plan.advance } else { &(0..0) });
+            plan.ranges
+        };
+        mibs(0..200).flat_map(plan).map(|range| (range.end - range.start) / MIB).max()
+    };
+    assert_eq!([true, false].map(largest_mib), [Some(8), Some(4)]);
+}
+
+#[test]
+fn one_large_call_is_fetched_at_once_as_far_as_the_memory_allows() {
+    let first_mib = |memory_bytes| {
+        let at = Conditions { memory_bytes, ..COLD };
+        plans(mibs(0..1), Outlook::NeededUntil(8000 * MIB), at)[0].advance.end / MIB
+    };
+    assert_eq!([500 * MIB, u64::MAX].map(first_mib), [501, 2049]);
+}
+
+#[test]
 fn one_call_over_many_blocks_is_no_sequence() {
     assert_eq!(advances(0..300, Outlook::NeededUntil(300 * MIB)).pop().unwrap().end, 300);
 }
