@@ -87,3 +87,13 @@ def test_another_directory_is_a_usage_error(cluster, tmp_path):
     with pytest.raises(subprocess.CalledProcessError) as failed:
         cluster.run("profile", tmp_path)
     assert failed.value.returncode == 2
+
+
+@on_a_folder
+def test_a_long_walk_that_looks_at_its_files_gets_most_of_them_from_listings(cluster, stored, fuse):
+    shell("for d in $(seq 100); do mkdir $d; tee $d/{1..20} <<<abc; done", stored())
+    here = fuse()
+    with profile(cluster, here.path) as update:
+        assert shell("find -type f -size 4c | wc -l", here.path) == "2000\n"
+        rows = wait_until(lambda: total(rows := update(), "find", "calls") >= 200 and rows)
+    assert total(rows, "find", "calls", "lookup") < 500, rows

@@ -28,7 +28,11 @@ impl Vfs {
     /// Finds a name in a directory.
     pub async fn lookup(&self, parent: NodeId, name: &str) -> Result<Entry> {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Use).await?;
-        self.look_up_locked(parent, name, &path).await
+        let entry = self.look_up_locked(parent, name, &path).await?;
+        if entry.metadata.kind() != FileType::Directory {
+            self.listings.note_file_lookup();
+        }
+        Ok(entry)
     }
 
     pub(crate) async fn look_up_locked(&self, parent: NodeId, name: &str, path: &str) -> Result<Entry> {

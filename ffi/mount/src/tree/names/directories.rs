@@ -20,7 +20,7 @@ use crate::tree::tables::listings::{
 };
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
-use citius_client::{Error, FileInfo, Persistence, Status};
+use citius_client::{EntryKind, Error, FileInfo, Persistence, Status};
 use core::ops::Bound::{Excluded, Unbounded};
 use core::sync::atomic::Ordering;
 use parking_lot::Mutex;
@@ -55,7 +55,7 @@ pub struct DirEntry {
     /// The file type, as in `st_mode`.
     pub mode: u32,
     /// The entry's attributes; if present, the node's FUSE lookup count was incremented. `None` if the listing may be
-    /// outdated, for open or unpublished files, and for `.` and `..`.
+    /// outdated, for open or unpublished files, for files that are unlikely to be used, and for `.` and `..`.
     pub found: Option<Entry>,
 }
 
@@ -134,7 +134,8 @@ impl Vfs {
             }
             Listed::Published(info) => fits(&info.path).then(|| {
                 let known = self.nodes.lock().child(id, &info.path).map(|node| (node.record.id, node.record.handles));
-                let is_usable = is_fresh && known.is_none_or(|(_, handles)| handles == 0);
+                let is_wanted = listing.describes_files || info.kind == EntryKind::Directory;
+                let is_usable = is_wanted && is_fresh && known.is_none_or(|(_, handles)| handles == 0);
                 let found = is_usable.then(|| enter(info)).flatten();
                 let node = found
                     .map(|entry| entry.node)
@@ -217,7 +218,7 @@ impl Vfs {
             Some(rest) => rest,
             None => self.begin_listing(id, path).await?,
         };
-        let asked_at = listing.asked_at;
+        let (asked_at, describes_files) = (listing.asked_at, self.listings.describes_files());
         // If two entries have the same name, the later one wins, so a local unpublished file hides the published one.
         let order = |entries: VecDeque<Listed>, split: Option<&str>| -> BTreeMap<_, _> {
             entries.into_iter().map(|listed| (listed.offset(id, split), listed)).collect()
@@ -239,13 +240,27 @@ impl Vfs {
                 let mut by_offset = order(listing.entries.clone(), Some(&split));
                 by_offset.retain(|offset, _| offset & IN_TAIL == 0);
                 let rest = Some(Mutex::new(Some(listing)));
-                return Ok(Listing { by_offset, asked_at, received: self.now(), is_split: true, rest });
+                return Ok(Listing {
+                    by_offset,
+                    asked_at,
+                    received: self.now(),
+                    is_split: true,
+                    describes_files,
+                    rest,
+                });
             }
         }
         let may_be_split = offset <= PARENT_OFFSET || offset & IN_SPLIT != 0;
         let split = self.nodes.lock().saved().split_of(id).filter(|_| may_be_split).map(str::to_owned);
         let by_offset = order(listing.entries, split.as_deref());
-        Ok(Listing { by_offset, asked_at, received: self.now(), is_split: split.is_some(), rest: None })
+        Ok(Listing {
+            by_offset,
+            asked_at,
+            received: self.now(),
+            is_split: split.is_some(),
+            describes_files,
+            rest: None,
+        })
     }
 
     async fn begin_listing(&self, id: NodeId, path: &str) -> Result<Unfinished> {

@@ -3,7 +3,7 @@
 use crate::tree::id::{NodeId, Stamp};
 use crate::tree::metadata::now_ns;
 use citius_client::{AsyncListing, FileInfo, Lease};
-use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -15,6 +15,8 @@ pub(crate) const IN_SPLIT: u64 = 1 << 62;
 pub(crate) const IN_TAIL: u64 = 1 << 61;
 /// The `readdir` offset of `..`, which precedes all other entries but `.`.
 pub(crate) const PARENT_OFFSET: u64 = 2;
+/// The listings that give the kernel the attributes of files, after a program has last looked up a file.
+const DESCRIBING_LISTINGS: u64 = 32;
 
 /// The listings of open directories, and the listings cached under metadata leases. In the lock order, `by_handle` and
 /// `leased` come before the node table.
@@ -24,6 +26,7 @@ pub(crate) struct Listings {
     pub(crate) leased: Mutex<HashMap<NodeId, Arc<LeasedListing>>>,
     pub(crate) kept_entries: AtomicUsize,
     pub(crate) next_handle: AtomicU64,
+    since_file_lookup: AtomicU64,
 }
 
 impl Listings {
@@ -31,6 +34,17 @@ impl Listings {
         // Number handles from the current time, so that they do not collide with handles from before a restart of the
         // FUSE server.
         Self { next_handle: now_ns().into(), ..Self::default() }
+    }
+
+    /// Counts a listing, and returns whether it should give the kernel the attributes of its files. Those save a lookup for
+    /// each file that is used, but cost a walk that needs only names most of its time. The mount cannot see whether they are
+    /// used, so it leaves them out after a while, until a lookup shows that they are missed.
+    pub(crate) fn describes_files(&self) -> bool {
+        self.since_file_lookup.fetch_add(1, Ordering::Relaxed) < DESCRIBING_LISTINGS
+    }
+
+    pub(crate) fn note_file_lookup(&self) {
+        self.since_file_lookup.store(0, Ordering::Relaxed);
     }
 }
 
@@ -58,6 +72,8 @@ pub(crate) struct Listing {
     pub(crate) asked_at: Stamp,
     pub(crate) received: Instant,
     pub(crate) is_split: bool,
+    /// See [`Listings::describes_files`].
+    pub(crate) describes_files: bool,
     /// The unfinished listing from the master, if only the first part of a large directory has been received so far.
     /// The first reader that needs more entries takes it out and continues it.
     pub(crate) rest: Option<Mutex<Option<Unfinished>>>,
@@ -104,5 +120,19 @@ impl Listed {
                 IN_SPLIT | if name > last { IN_TAIL } else { 0 } | directory.offset_of_child(name) >> 1
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listings_describe_files_only_for_a_while_after_a_lookup() {
+        let listings = Listings::new();
+        let describing = || (0..1000).filter(|_| listings.describes_files()).count() as u64;
+        assert_eq!([describing(), describing()], [DESCRIBING_LISTINGS, 0]);
+        listings.note_file_lookup();
+        assert_eq!(describing(), DESCRIBING_LISTINGS);
     }
 }
