@@ -43,6 +43,8 @@ use tokio::sync::mpsc;
 const LOCAL_READ_BYTES_MAX: u32 = 512 << 10;
 /// Bytes of one request to a remote under-store.
 pub(super) const REMOTE_READ_BYTES_MAX: u32 = 16 << 20;
+/// The same if a reader waits for the smaller half of a block, which it wants to map.
+const REST_READ_BYTES_MAX: u32 = 2 << 20;
 /// Starting a fetch takes as long as copying this many bytes.
 const START_COST_BYTES: usize = 64 << 10;
 /// The operation that error messages name.
@@ -53,6 +55,7 @@ const FETCH_ROUNDS_MAX: usize = 64;
 const _: () = assert!(
     (LOCAL_READ_BYTES_MAX as usize).is_multiple_of(GRAIN_BYTES)
         && (REMOTE_READ_BYTES_MAX as usize).is_multiple_of(GRAIN_BYTES)
+        && (REST_READ_BYTES_MAX as usize).is_multiple_of(GRAIN_BYTES)
 );
 
 /// For whom bytes are brought into memory.
@@ -247,9 +250,12 @@ impl Shard {
         if let Some(disk) = &disk_file {
             missing = missing.into_iter().flat_map(|run| disk.stored.file.cut(run)).collect();
         }
+        let missing_bytes: usize = missing.iter().map(Range::len).sum();
+        let is_rest = matches!(fill, Fill::Map) && 2 * missing_bytes < wanted.block_length as usize;
+        let remote_bytes = if is_rest { REST_READ_BYTES_MAX } else { REMOTE_READ_BYTES_MAX };
         let pieces_of = |run: Range<u32>| {
             let is_local = is_store_local || on_disk(&run).is_some();
-            pieces(run, if is_local { LOCAL_READ_BYTES_MAX } else { REMOTE_READ_BYTES_MAX })
+            pieces(run, if is_local { LOCAL_READ_BYTES_MAX } else { remote_bytes })
         };
         let mut begun = Vec::new();
         for piece in missing.into_iter().flat_map(pieces_of) {

@@ -51,7 +51,7 @@ impl FileState {
         let at =
             Conditions { has_waited: version.has_waited.swap(false, Ordering::Relaxed), ..self.conditions(version) };
         let mut planner = self.planner.lock();
-        let Plan { ranges, advance, is_awaited, wants_block, sequence_bytes } =
+        let Plan { ranges, advance, mappable_until, wants_block, sequence_bytes } =
             planner.plan(read, outlook, &at, || self.client.config.runtime.now());
         if read.end >= version.info.length && sequence_bytes > 0 {
             self.client.read_ahead_shares.lock().leave(self);
@@ -66,9 +66,7 @@ impl FileState {
         // Do not map upcoming blocks if the bytes are being streamed. The receiver may be slow, and the worker cannot
         // evict a block while it is mapped.
         if !advance.is_empty() && !matches!(outlook, Outlook::StreamedUntil(_)) {
-            // Mapping a block fetches its missing bytes in the largest requests, and may overtake the smaller ones below.
-            let end = if is_awaited { advance.start } else { advance.end };
-            self.map_blocks(version, index + 1, end.min(at.block(u64::from(index) + at.blocks_ahead).end));
+            self.map_blocks(version, index + 1, mappable_until.min(at.block(u64::from(index) + at.blocks_ahead).end));
         }
         let requests = ranges.into_iter().flat_map(|range| requests_for(version, range)).collect();
         self.send_in_background(requests, (!advance.is_empty()).then_some(advance));

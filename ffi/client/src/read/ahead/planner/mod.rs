@@ -96,8 +96,9 @@ pub struct Plan {
     /// The part of a forward window that those ranges make up. Pass it to [`Planner::record_answer`] when they have
     /// arrived.
     pub advance: Range<u64>,
-    /// Whether the reader has recently caught up with its window.
-    pub is_awaited: bool,
+    /// The offset up to which blocks may be mapped ahead after an advance. Mapping a block fetches its missing bytes, and
+    /// would overtake the smaller requests for them.
+    pub mappable_until: u64,
     /// Whether to fetch the whole block of the read, if idle memory allows.
     pub wants_block: bool,
     /// The bytes that the program has read in order up to here, or 0 if gaps make up over a quarter of them.
@@ -257,8 +258,7 @@ impl Planner {
         let window_bytes = wanted_bytes.min(room_bytes).min(paid_bytes + left_bytes);
         let is_awaited = cursor.window.growth_bytes() >= at.block_bytes;
         let request_bytes = window_bytes / if is_awaited { REQUESTS_PER_AWAITED_WINDOW } else { REQUESTS_PER_WINDOW };
-        let mut plan =
-            Plan { sequence_bytes: if is_sequential { way_bytes } else { 0 }, is_awaited, ..Plan::default() };
+        let mut plan = Plan { sequence_bytes: if is_sequential { way_bytes } else { 0 }, ..Plan::default() };
         if cursor.is_backward() && window_bytes > 0 {
             let ahead = start.saturating_sub(window_bytes).next_multiple_of(step_of(window_bytes))..fetched.start;
             cursor.fetched.start = ahead.start.min(fetched.start);
@@ -281,6 +281,9 @@ impl Planner {
             if until > fetched.end {
                 (plan.advance, cursor.fetched.end) = (fetched.end..until, until);
                 self.unanswered.push(plan.advance.clone());
+                let owed =
+                    self.unanswered.iter().find(|range| cursor.waits > 0 && (start..until).contains(&range.start));
+                plan.mappable_until = owed.map_or(until, |range| range.start);
                 if until == guessed && !matches!(outlook, Outlook::StreamedUntil(_)) {
                     plan.ranges.extend(split(plan.advance.clone(), request_bytes));
                 } else {

@@ -138,9 +138,20 @@ fn a_window_has_small_requests_only_while_its_reader_waits() {
             planner.record_answer(if has_answers { &plan.advance } else { &(0..0) });
             plan.ranges
         };
-        mibs(0..200).flat_map(plan).map(|range| (range.end - range.start) / MIB).max()
+        let later = mibs(0..200).flat_map(plan).filter(|range| range.start >= 256 * MIB);
+        later.map(|range| (range.end - range.start) / MIB).max()
     };
     assert_eq!([true, false].map(largest_mib), [Some(8), Some(4)]);
+}
+
+#[test]
+fn blocks_are_mapped_ahead_only_up_to_the_bytes_that_a_slow_store_still_owes() {
+    let mappable = |has_waited| {
+        let (mut planner, at) = (Planner::default(), Conditions { has_waited, ..COLD });
+        let plans = mibs(0..100).map(|read| planner.plan(&read, Outlook::Unknown, &at, Instant::now));
+        plans.map(|plan| plan.mappable_until / MIB).max().unwrap()
+    };
+    assert!(mappable(true) == 2 && mappable(false) > 256);
 }
 
 #[test]
