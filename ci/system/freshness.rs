@@ -117,6 +117,45 @@ fn a_program_that_polls_during_a_scan_sees_a_commit_and_then_the_files_of_that_c
 }
 
 #[test]
+fn an_outdated_miss_fails_the_replacement_of_its_file_but_not_the_removal() {
+    let bucket = Distant::new("fresh-miss", (1, 10), &[HOUR]);
+    let (client, new) = (bucket.local.client(), ["a", "b", "c"]);
+    let misses = || assert_eq!(new.map(|name| length(&client, name)), [Err(Status::NotFound); 3]);
+    misses();
+    bucket.prefix.put_all(["d/a", "d/b"].map(|key| (key.to_owned(), b"theirs".to_vec())));
+    misses();
+    bucket.local.run(&["ls", "/data/d"]);
+    let replace = |name| write(&client, name, WriteType::CacheThrough).map_err(|error| error.status());
+    assert_eq!(["a", "c"].map(replace), [Err(Status::Conflict), Ok(())]);
+    client.delete("/data/d/b", false).unwrap();
+    assert_eq!(client.read_file("/data/d/a").unwrap(), b"theirs");
+    assert_eq!(replace("a"), Ok(()));
+}
+
+#[test]
+fn a_command_sees_the_changes_from_before_its_start() {
+    let bucket = Distant::new("fresh-command", (1, 10), &[]);
+    for round in 0..3 {
+        let (path, content) = (format!("/data/d/new-{round}"), format!("round {round}"));
+        bucket.local.run(&["cat", "/data/d/000"]);
+        assert_eq!(length(&bucket.local.client(), &format!("new-{round}")), Err(Status::NotFound));
+        bucket.prefix.put_all(["d/000", &path[6..]].map(|key| (key.to_owned(), content.clone().into_bytes())));
+        bucket.local.run(&[["load", "ls", "stat"][round], &path]);
+        assert_eq!(bucket.local.run(&["cat", "/data/d/000"]), content.as_bytes());
+    }
+}
+
+#[test]
+fn a_pattern_of_a_command_lists_only_the_names_that_can_match() {
+    let bucket = Distant::new("fresh-pattern", (0, 0), &[]);
+    bucket.prefix.put_all((0..4_500).map(|number| (format!("d/{number:04}"), Vec::new())));
+    bucket.requests();
+    let listed = String::from_utf8(bucket.local.run(&["ls", "/data/d/412*"])).unwrap();
+    let Requests { lists, .. } = bucket.requests();
+    assert!(listed.lines().count() == 10 && lists < 5, "{lists} listings for {listed}");
+}
+
+#[test]
 fn an_outdated_read_fails_the_next_replacement_of_its_file() {
     let bucket = Distant::new("fresh-update", (4, 10), &[HOUR]);
     let (client, other) = (bucket.local.client(), bucket.local.client());

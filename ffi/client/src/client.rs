@@ -109,7 +109,7 @@ impl AsyncClient {
             fallback,
             metadata,
             scans: Mutex::default(),
-            earlier_reads: Mutex::default(),
+            earlier_reads: Mutex::new(EarlierReads::new(config.is_posix_mount())),
             peers: Peers::new(Arc::clone(&dialer)),
             rings: Rings::default(),
             questions: Arc::default(),

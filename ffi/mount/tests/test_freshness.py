@@ -6,6 +6,7 @@ import subprocess
 import time
 
 import pytest
+from conftest import wait_until
 
 SECOND = 1.05
 
@@ -75,6 +76,26 @@ def test_an_outdated_read_fails_the_next_replacement(cluster, here, put, stored,
     assert (stored() / "list").read_bytes() == (here / "list").read_bytes() == b"theirs"
     replace()
     assert (stored() / "list").read_bytes() == b"mine"
+
+
+@pytest.mark.parametrize("old", [b"old", None])
+def test_the_read_of_another_process_does_not_excuse_an_outdated_one(cluster, here, put, stored, old):
+    def read():
+        return (here / "list").read_bytes() if (here / "list").exists() else None
+
+    put("list" if old else "other", b"old")
+    cluster.run("mount", "set", "/s3", "--sync-interval=1h")
+    try:
+        assert read() == old
+        put("list", b"theirs")
+        assert read() == old
+    finally:
+        cluster.run("mount", "set", "/s3", "--sync-interval=auto")
+    wait_until(lambda: subprocess.run(["cat", here / "list"], capture_output=True, check=False).stdout == b"theirs")
+    with pytest.raises(OSError, check=lambda error: error.errno == errno.EBUSY):
+        (here / "list").write_bytes(b"mine")
+    assert (stored() / "list").read_bytes() == read() == b"theirs"
+    (here / "list").write_bytes(b"mine")
 
 
 def test_an_append_after_an_outdated_read_keeps_both_lines(here, put, stored):

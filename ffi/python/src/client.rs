@@ -6,7 +6,6 @@ use crate::connection::Connection;
 use crate::file_info::FileInfo;
 use crate::lineage::{Lineage, duration_ms};
 use crate::path::{PathText, strings};
-use crate::prefix;
 use crate::reader::Reader;
 use crate::writer::Writer;
 use citius_client::{
@@ -78,7 +77,7 @@ impl Client {
     fn list(&self, py: Python<'_>, path: PathText, prefix: &str) -> PyResult<Vec<FileInfo>> {
         self.call(py, |client| {
             let mut entries = Vec::new();
-            prefix::list(client, &path, prefix, |entry| entries.push(FileInfo::listed(&path, entry)))?;
+            client.list_prefix(&path, prefix, |entry| entries.push(FileInfo::listed(&path, entry)))?;
             Ok(entries)
         })
     }

@@ -11,7 +11,6 @@
 //! | `reader`, `writer` | a file open for reading; a file being written |
 //! | `memory` | `MappedFile`: a whole file as a read-only buffer |
 //! | `file_info` | `FileInfo`: metadata |
-//! | `prefix` | lists the names that begin with a prefix |
 //! | `lineage` | `Lineage`: a lineage record |
 //! | `connection` | the connection of a `Client`, which is made anew in a forked process |
 //! | `ending` | what Python code cannot see: the exception that drops an object, and the exit status |
@@ -33,7 +32,6 @@ mod file_info;
 mod lineage;
 mod memory;
 mod path;
-mod prefix;
 mod process;
 mod reader;
 mod writer;

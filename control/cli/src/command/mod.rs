@@ -89,6 +89,7 @@ fn connect_for(command: &Command, global: &GlobalArgs, addresses: &[String]) -> 
     let mut config = Config { timeout, wait_timeout, on_wait, read_type, cached_listings, stays_connected, ..defaults };
     config.consistency.asks_store = changes_few_paths(command);
     let client = connect(global, config)?;
+    client.as_async().expect_changes();
     url::check_addresses(&client, global, addresses)?;
     Ok(client)
 }

@@ -28,7 +28,8 @@ pub(super) enum Matches<'a> {
 #[derive(Debug, PartialEq)]
 enum Part {
     Name(String),
-    Names(Pattern),
+    /// A pattern, after the text with which all its matches begin.
+    Names(String, Pattern),
     /// `**`: any number of directories; at the end, everything below.
     AnyDepth,
 }
@@ -108,11 +109,11 @@ impl Part {
         }
         let mut name = String::new();
         let mut pattern = String::new();
-        let mut has_wildcard = false;
+        let mut prefix = None;
         let mut characters = text.chars().peekable();
         while let Some(character) = characters.next() {
             if WILDCARDS.contains(&character) {
-                has_wildcard = true;
+                prefix.get_or_insert_with(|| name.clone());
                 if character == '?' || characters.peek() != Some(&'*') {
                     pattern.push(character);
                 }
@@ -123,7 +124,9 @@ impl Part {
                 pattern.push_str(&Pattern::escape(&literal.to_string()));
             }
         }
-        if has_wildcard { Self::Names(Pattern::new(&pattern).expect("all else is escaped")) } else { Self::Name(name) }
+        prefix.map_or(Self::Name(name), |prefix| {
+            Self::Names(prefix, Pattern::new(&pattern).expect("all else is escaped"))
+        })
     }
 }
 
@@ -140,8 +143,8 @@ impl Search<'_> {
                     self.visit(&child, kind, rest)?;
                 }
             }
-            Part::Names(pattern) => {
-                for (child, kind, _) in self.children(path, |name| pattern.matches(name))? {
+            Part::Names(prefix, pattern) => {
+                for (child, kind, _) in self.children(path, prefix, |name| pattern.matches(name))? {
                     self.visit(&child, kind, rest)?;
                 }
             }
@@ -149,7 +152,7 @@ impl Search<'_> {
                 if !rest.is_empty() {
                     self.visit(path, kind, rest)?;
                 }
-                for (child, kind, is_link) in self.children(path, |_| true)? {
+                for (child, kind, is_link) in self.children(path, "", |_| true)? {
                     if rest.is_empty() {
                         self.add(&child, kind)?;
                     }
@@ -177,22 +180,26 @@ impl Search<'_> {
 
     /// Returns the wanted children of a directory, and whether each is a link. The listing is read to its end before the
     /// search descends, because each open listing takes a connection.
-    fn children(&self, dir: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<(String, EntryKind, bool)>, Error> {
+    fn children(
+        &self,
+        dir: &str,
+        prefix: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<(String, EntryKind, bool)>, Error> {
         let mut children = Vec::new();
         let dir_path = format!("{dir}/");
-        let mut listing = self.client.list(&dir_path)?;
-        for info in &mut listing {
-            match info {
-                Ok(info) if is_wanted(&info.path) => {
-                    children.push((format!("{dir}/{}", info.path), info.kind, info.own.link.is_some()))
-                }
-                Err(error) if !is_missing(&error) => return Err(error),
-                _ => {}
+        let listed = self.client.list_prefix(&dir_path, prefix, |info| {
+            if is_wanted(&info.path) {
+                children.push((format!("{dir}/{}", info.path), info.kind, info.own.link.is_some()));
             }
-        }
-        if listing.unnameable() > 0 {
-            let skipped = Error::from(WalkError::SkippedNames { dir: dir_path, count: listing.unnameable() });
-            print_warnings(self.global, &[skipped.to_string()]);
+        });
+        match listed {
+            Ok(count @ 1..) => {
+                let skipped = Error::from(WalkError::SkippedNames { dir: dir_path, count });
+                print_warnings(self.global, &[skipped.to_string()]);
+            }
+            Err(error) if !is_missing(&error) => return Err(error),
+            _ => {}
         }
         Ok(children)
     }
@@ -234,8 +241,8 @@ mod tests {
             ("***.csv", ".csv", "a.txt"),
             (r"a\**", "a*b", "ab"),
         ] {
-            let Part::Names(pattern) = Part::parse(text) else { panic!("{text}") };
-            assert!(pattern.matches(matching) && !pattern.matches(other), "{text}");
+            let Part::Names(prefix, pattern) = Part::parse(text) else { panic!("{text}") };
+            assert!(matching.starts_with(&prefix) && pattern.matches(matching) && !pattern.matches(other), "{text}");
         }
     }
 }

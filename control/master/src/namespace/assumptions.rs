@@ -54,10 +54,11 @@ impl Resolver {
         Some(ResolvedPath::cached(mounted, found))
     }
 
-    /// Whether a path is a directory or is free, where even a change that asks the store takes that from the cache.
-    pub(super) async fn assume_in_staging(&self, path: &NamespacePath) -> Option<Found> {
-        let mounted = self.bucket_deciding(path, AgeLimit::Zero)?;
-        self.view.assume_new(&mounted.source, path, AgeLimit::Zero).await.filter(|found| found.file().is_none())
+    /// Whether a path is a directory or is free, as far as a create would take that from the cache. In a staging
+    /// directory it does so at any limit.
+    pub(super) async fn assume_no_file(&self, path: &NamespacePath, age_limit: AgeLimit) -> Option<Found> {
+        let mounted = self.bucket_deciding(path, age_limit)?;
+        self.view.assume_new(&mounted.source, path, age_limit).await.filter(|found| found.file().is_none())
     }
 
     /// Records in `batch_cache` that the parent of a path exists, if the metadata cache says so. That saves a lookup.

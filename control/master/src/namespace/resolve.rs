@@ -340,7 +340,9 @@ impl Resolver {
                 (None, None) if self.leader.state(|state| state.metadata().is_awaited_directory(path)) => {
                     PathEntry::directory(false)
                 }
-                (None, None) if let Some(found) = Box::pin(self.assume_in_staging(path)).await => found.into(),
+                (None, None) if let Some(found) = Box::pin(self.assume_no_file(path, AgeLimit::Zero)).await => {
+                    found.into()
+                }
                 // The directory could not be opened: a stat finds out why.
                 (None, None) => self.stat_likely(&mounted, path, Likely::DirectoryOrNothing).await?.into(),
             };

@@ -5,6 +5,7 @@ mod client;
 mod draft;
 mod file;
 mod interrupt;
+mod prefix;
 pub(crate) mod raw;
 mod read_queue;
 mod walk;

@@ -1,6 +1,6 @@
 //! Tells the scan of the calling process about each call, and asks it how old the answer may be.
 
-use crate::client::ClientInner;
+use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::freshness::{Asker, Need, Scan, Subject, sight_of};
 use citius_wire::{EntryKind, FileInfo, Freshness, Operation, Outcome, Status};
@@ -9,6 +9,12 @@ use std::time::Instant;
 impl ClientInner {
     fn usual_freshness(&self) -> Freshness {
         Freshness::of(&self.dialer.login)
+    }
+
+    /// Whether earlier reads are checked before a change. A client that stands in for the store adds no condition that its
+    /// program has not sent, and a job has its own.
+    pub(crate) fn guards_updates(&self) -> bool {
+        self.usual_freshness().trusts_missing && self.config.fresh_since.is_none()
     }
 
     /// Changes the scan of the calling process. The S3 endpoint has none, because it cannot tell programs apart.
@@ -52,6 +58,9 @@ impl ClientInner {
             _ => None,
         };
         let is_missing = answer.is_err_and(|error| error.status() == Status::NotFound);
+        if is_missing && self.guards_updates() {
+            self.earlier_reads.lock().note_missing(path);
+        }
         let sight = sight_of(info.map_or(&[], core::slice::from_ref));
         self.with_scan(|scan, now| match is_missing || info.is_some_and(|info| info.kind == EntryKind::File) {
             true => scan.note_answer(Subject { path, is_listing: false }, sight, now),
@@ -74,5 +83,13 @@ impl ClientInner {
 
     pub(crate) fn note_change(&self) {
         self.with_scan(Scan::note_change);
+    }
+}
+
+impl AsyncClient {
+    /// Makes the next answers show the under-stores as they are now, unless a user has set a sync interval. It is for a
+    /// short program that is started because of another program's change.
+    pub fn expect_changes(&self) {
+        self.0.with_scan(Scan::expect_changes);
     }
 }

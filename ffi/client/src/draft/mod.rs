@@ -63,6 +63,7 @@ pub use tracked::TrackedFile;
 
 use crate::client::AsyncClient;
 use crate::error::Error;
+use crate::freshness::Loss;
 use crate::read::file::AsyncFile;
 use crate::write::writer::{AsyncWriter, CreateOptions};
 use base::{Base, open_to_edit};
@@ -174,7 +175,7 @@ impl Draft {
 
     async fn begin_anew(&mut self, client: &AsyncClient, path: &str, options: CreateOptions) -> Result<(), Error> {
         if options.overwrite {
-            client.check_earlier_read(path, options.write_type).await?;
+            client.check_earlier_read(path, Loss::REPLACED, options.write_type).await?;
         }
         self.take_path(options.overwrite).await
     }

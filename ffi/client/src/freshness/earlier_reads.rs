@@ -1,55 +1,99 @@
-//! Remembers the files whose content may have been outdated when a program read it, for `read/lost_updates.rs`.
+//! Remembers the answers that may have been outdated when a program got them, for `read/lost_updates.rs`: the content of a
+//! file, or that a name was missing.
+//!
+//! Each process has its own records, so that another one's read does not hide its outdated one. A POSIX mount also keeps
+//! the last read by any process, because a script reads a file in one process and replaces it in another.
 
-use super::{hash_of, wall_ms};
-use citius_wire::{EarlierRead, FileKey, NamespacePath, WriteType};
+use super::{Asker, hash_of, wall_ms};
+use citius_wire::{EarlierRead, FileKey, WriteType};
 use core::num::NonZeroUsize;
 use lru::LruCache;
 
-/// The most files that are remembered.
-const FILES_MAX: NonZeroUsize = NonZeroUsize::new(1 << 17).expect("it is not zero");
+/// The most records.
+const RECORDS_MAX: NonZeroUsize = NonZeroUsize::new(1 << 18).expect("it is not zero");
 
-/// How long the changes of a file are refused, unless it is read again. That outlasts a program's retries, but does not
-/// stop another program of a POSIX mount for good, which only writes the file.
+/// How long a change is refused to a process that has not read the file itself. That outlasts its retries, but does not
+/// stop a program for good that only writes the file.
 const REFUSAL_MS: u64 = 5_000;
 
-/// The last read of each file, by the hash of its path.
-pub(crate) struct EarlierReads(LruCache<u64, Read>);
+/// The version of a name that was missing.
+const MISSING: FileKey = FileKey([0; 16]);
+
+/// The ways in which a change can lose the content of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The file is deleted, or renamed to another name.
+    Removed,
+    /// Other content takes its name.
+    Replaced {
+        /// The time of the file that is replaced, in milliseconds since 1970. One that is newer than a miss needs no check.
+        modified_ms: u64,
+    },
+}
+
+impl Loss {
+    /// The replacement of a file whose time is not known.
+    pub const REPLACED: Self = Self::Replaced { modified_ms: 0 };
+}
+
+/// The records, by the hash of a path and a process.
+pub(crate) struct EarlierReads {
+    records: LruCache<u64, Read>,
+    is_for_mount: bool,
+}
 
 #[derive(Clone, Copy)]
-pub(crate) struct Read {
+struct Read {
     version: FileKey,
     /// This time and the next are in milliseconds since 1970.
     opened_ms: u64,
     refused_ms: Option<u64>,
 }
 
-impl Default for EarlierReads {
-    fn default() -> Self {
-        Self(LruCache::sparse(FILES_MAX))
-    }
+/// The keys of the calling process's record of a path, and of the shared one.
+fn keys_of(path: &str) -> [u64; 2] {
+    let process = if let Asker::Process(process) = Asker::current() { Some(process) } else { None };
+    [hash_of((path, process)), hash_of(path)]
 }
 
 impl EarlierReads {
-    pub(crate) fn record(&mut self, path: &NamespacePath, version: FileKey) {
-        self.put(path, Read { version, opened_ms: wall_ms(), refused_ms: None });
+    pub(crate) fn new(is_for_mount: bool) -> Self {
+        Self { records: LruCache::sparse(RECORDS_MAX), is_for_mount }
     }
 
-    /// The check that a change of `path` needs, if any, and the read to [`put`](Self::put) back if the master refuses it.
-    pub(crate) fn check_of(&self, path: &NamespacePath, write_type: WriteType) -> Option<(EarlierRead, Read)> {
-        let (read @ Read { version, opened_ms, .. }, now_ms) = (*self.0.peek(&hash_of(path))?, wall_ms());
-        let refused_ms =
-            Some(read.refused_ms.unwrap_or(now_ms)).filter(|refused_ms| now_ms < refused_ms + REFUSAL_MS)?;
+    pub(crate) fn note_content(&mut self, path: &str, version: FileKey) {
+        let read = Read { version, opened_ms: wall_ms(), refused_ms: None };
+        for key in keys_of(path).into_iter().take(if self.is_for_mount { 2 } else { 1 }) {
+            self.records.put(key, read);
+        }
+    }
+
+    pub(crate) fn note_missing(&mut self, path: &str) {
+        self.records.put(keys_of(path)[0], Read { version: MISSING, opened_ms: wall_ms(), refused_ms: None });
+    }
+
+    /// The check that a change of `path` needs, if any.
+    pub(crate) fn check_of(&self, path: &str, loss: Loss, write_type: WriteType) -> Option<EarlierRead> {
+        let ([own, shared], now_ms) = (keys_of(path).map(|key| self.records.peek(&key)), wall_ms());
+        let is_due = |read: &&Read| read.refused_ms.is_none_or(|refused_ms| now_ms < refused_ms + REFUSAL_MS);
+        // A program that waits for a file and then removes it relies on no missing name.
+        let was_there = |read: &&Read| matches!(loss, Loss::Replaced { modified_ms } if modified_ms <= read.opened_ms);
+        let own = own.filter(|read| read.version != MISSING || was_there(read) && is_due(read));
+        let Read { version, opened_ms, .. } = *own.or(shared.filter(is_due))?;
         let age_ms = (write_type != WriteType::AsyncThrough).then(|| least_age_ms(now_ms.saturating_sub(opened_ms)));
-        let check = EarlierRead { path: path.to_string(), version, opened_ms, age_ms };
-        Some((check, Read { refused_ms: Some(refused_ms), ..read }))
+        Some(EarlierRead { path: path.to_owned(), version, opened_ms, age_ms })
     }
 
-    pub(crate) fn put(&mut self, path: &NamespacePath, read: Read) {
-        self.0.put(hash_of(path), read);
+    pub(crate) fn note_refusal(&mut self, path: &str) {
+        for key in keys_of(path) {
+            self.records.peek_mut(&key).map(|read| read.refused_ms.get_or_insert_with(wall_ms));
+        }
     }
 
-    pub(crate) fn forget(&mut self, path: &NamespacePath) {
-        self.0.pop(&hash_of(path));
+    pub(crate) fn forget(&mut self, path: &str) {
+        for key in keys_of(path) {
+            self.records.pop(&key);
+        }
     }
 }
 
@@ -57,4 +101,39 @@ impl EarlierReads {
 /// greater age, the master would check a read against the same cached answer that has served it.
 fn least_age_ms(own_ms: u64) -> u64 {
     (own_ms - own_ms / 4).saturating_sub(2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    const OLD: FileKey = FileKey([1; 16]);
+    const NEW: FileKey = FileKey([2; 16]);
+
+    fn as_process<T>(process: u32, call: impl FnOnce() -> T) -> T {
+        Asker::Process(process).run(Box::pin(async { call() })).now_or_never().unwrap()
+    }
+
+    fn checked(reads: &EarlierReads, process: u32, loss: Loss) -> Option<FileKey> {
+        as_process(process, || reads.check_of("/f", loss, WriteType::CacheThrough)).map(|check| check.version)
+    }
+
+    #[test]
+    fn a_process_is_held_to_its_own_read_for_good_and_to_that_of_another_for_a_while() {
+        let mut reads = EarlierReads::new(true);
+        as_process(1, || reads.note_content("/f", OLD));
+        as_process(2, || reads.note_content("/f", NEW));
+        assert_eq!([1, 2, 3].map(|process| checked(&reads, process, Loss::Removed)), [Some(OLD), Some(NEW), Some(NEW)]);
+        reads.records.iter_mut().for_each(|(_, read)| read.refused_ms = Some(wall_ms() - REFUSAL_MS));
+        assert_eq!([1, 3].map(|process| checked(&reads, process, Loss::REPLACED)), [Some(OLD), None]);
+    }
+
+    #[test]
+    fn a_missing_name_is_checked_only_before_a_file_is_replaced_that_may_have_been_there() {
+        let mut reads = EarlierReads::new(false);
+        as_process(1, || reads.note_missing("/f"));
+        let losses = [Loss::REPLACED, Loss::Replaced { modified_ms: wall_ms() + 1 }, Loss::Removed];
+        assert_eq!(losses.map(|loss| checked(&reads, 1, loss)), [Some(MISSING), None, None]);
+    }
 }

@@ -142,7 +142,14 @@ impl Scan {
 
     /// Records that the process is about to list every directory below `top`.
     pub(crate) fn announce(&mut self, top: &str, now: Instant) {
-        *self = Self { top: Some(top.trim_end_matches('/').to_owned()), ..Self::new(now) };
+        let Self { change, newest_write, has_changed, .. } = *self;
+        let top = Some(top.trim_end_matches('/').to_owned());
+        *self = Self { top, change, newest_write, has_changed, ..Self::new(now) };
+    }
+
+    /// Records a change that the process has learned of in another way.
+    pub(crate) fn expect_changes(&mut self, now: Instant) {
+        *self = Self { change: Some((now, 0)), ..Self::new(now) };
     }
 
     /// Records the answer about a file or a missing name, or the first page of a listing.

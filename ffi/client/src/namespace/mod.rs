@@ -13,6 +13,7 @@ mod watch;
 
 use crate::client::AsyncClient;
 use crate::error::Error;
+use crate::freshness::Loss;
 use crate::lookup::is_link;
 use crate::lookup::pages::Pages;
 use crate::namespace::listing::AsyncListing;
@@ -134,7 +135,7 @@ impl AsyncClient {
     /// # Errors
     /// `NotFound`, `NotEmpty`, or another status that the master returns; as [`AsyncClient::check_earlier_read`].
     pub async fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
-        self.check_earlier_read(path, WriteType::CacheThrough).await?;
+        self.check_earlier_read(path, Loss::Removed, WriteType::CacheThrough).await?;
         self.change_at(path, |path| Operation::Delete { path, recursive }).await
     }
 
@@ -146,8 +147,8 @@ impl AsyncClient {
     pub async fn rename(&self, from: &str, to: &str, overwrite: bool) -> Result<(), Error> {
         let from = parse_path(from)?;
         let to = parse_path(to)?;
-        for path in [&from].into_iter().chain(overwrite.then_some(&to)) {
-            self.check_earlier_read(path.as_str(), WriteType::CacheThrough).await?;
+        for (path, loss) in [(&from, Loss::Removed)].into_iter().chain(overwrite.then_some((&to, Loss::REPLACED))) {
+            self.check_earlier_read(path.as_str(), loss, WriteType::CacheThrough).await?;
         }
         self.execute_expecting_done(Operation::Rename { from: from.to_string(), to: to.to_string(), overwrite }, &from)
             .await

@@ -3,23 +3,19 @@
 
 use crate::client::AsyncClient;
 use crate::error::Error;
+use crate::freshness::Loss;
 use crate::paths::parse_path;
 use crate::read::file::AsyncFile;
 use citius_rpc::boxed;
-use citius_wire::{Freshness, Operation, Persistence, Status, WriteType};
+use citius_wire::{Operation, Persistence, Status, WriteType};
 
 impl AsyncFile {
     /// Records that a program gets the content of this file, for [`AsyncClient::check_earlier_read`]. Only a POSIX mount
     /// has to call this, because it also opens files for other purposes.
     pub fn note_read(&self) {
         let (client, version) = (&self.0.client, self.0.current());
-        // A client that stands in for the store adds no condition that its program has not sent, and a job has its own.
-        if version.may_be_outdated
-            && version.info.persistence == Persistence::Persisted
-            && Freshness::of(&client.dialer.login).trusts_missing
-            && client.config.fresh_since.is_none()
-        {
-            client.earlier_reads.lock().record(&version.path, version.key());
+        if version.may_be_outdated && version.info.persistence == Persistence::Persisted && client.guards_updates() {
+            client.earlier_reads.lock().note_content(version.path.as_str(), version.key());
         }
     }
 
@@ -38,16 +34,17 @@ impl AsyncClient {
     /// change then has the cached version as its condition.
     ///
     /// # Errors
-    /// `Conflict` if another program had changed the file in its under-store before this client last read it.
+    /// `Conflict` if another program had changed the file in its under-store before the calling process last read it, or
+    /// was told that it is missing.
     #[boxed]
-    pub async fn check_earlier_read(&self, path: &str, write_type: WriteType) -> Result<(), Error> {
+    pub async fn check_earlier_read(&self, path: &str, loss: Loss, write_type: WriteType) -> Result<(), Error> {
         let (client, path) = (&self.0, parse_path(path)?);
-        let Some((check, refused)) = client.earlier_reads.lock().check_of(&path, write_type) else { return Ok(()) };
+        let Some(check) = client.earlier_reads.lock().check_of(path.as_str(), loss, write_type) else { return Ok(()) };
         let checked = client.execute(Operation::CheckRead(Box::new(check)), client.deadline()).await;
         match checked.as_ref().map_err(Error::status) {
-            Ok(_) => client.earlier_reads.lock().forget(&path),
+            Ok(_) => client.earlier_reads.lock().forget(path.as_str()),
             Err(Status::Conflict) => {
-                client.earlier_reads.lock().put(&path, refused);
+                client.earlier_reads.lock().note_refusal(path.as_str());
                 client.metadata.lock().forget(&path);
             }
             Err(_) => {}

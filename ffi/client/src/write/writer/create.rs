@@ -5,6 +5,7 @@ use crate::calls::retry::Retry;
 use crate::calls::turns::TURN_BACKOFF;
 use crate::client::AsyncClient;
 use crate::error::Error;
+use crate::freshness::Loss;
 use crate::paths::parse_path;
 use crate::write::early_parts::EarlyParts;
 use crate::write::publisher::Publisher;
@@ -46,7 +47,7 @@ impl AsyncClient {
         terms: &WriteTerms,
     ) -> Result<AsyncWriter, Error> {
         if options.overwrite && terms.replaces == citius_wire::Expected::Anything {
-            self.check_earlier_read(path, options.write_type).await?;
+            self.check_earlier_read(path, Loss::REPLACED, options.write_type).await?;
         }
         self.create_claiming(path, options, terms, Claiming::Logged).await
     }

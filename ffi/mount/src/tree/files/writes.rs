@@ -12,7 +12,7 @@ use crate::tree::nodes::open_file::OpenFile;
 use crate::tree::saved::record::{Record, Stage, Usage};
 use crate::tree::tables::path_locks::Access;
 use crate::tree::vfs::Vfs;
-use citius_client::{AsyncFile, Attributes, Draft, FILE_BYTES_MAX, Status, Time, TrackedFile};
+use citius_client::{AsyncFile, Attributes, Draft, FILE_BYTES_MAX, Loss, Status, Time, TrackedFile};
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
@@ -38,7 +38,7 @@ impl Vfs {
         }
         file.authorize(flags).await?;
         if let Some(path) = self.last_path(id).filter(|_| flags.truncates) {
-            self.check_earlier_read(&path).await?;
+            self.check_earlier_read(&path, Some(id)).await?;
         }
         if let Err(error) = file.prepare_open(flags).await {
             if flags.can_write {
@@ -69,10 +69,15 @@ impl Vfs {
 
     /// Fails with `EBUSY` if a program is about to replace or remove a file that was read here in an outdated version. After `ESTALE`
     /// the kernel would repeat the call by itself.
-    pub(crate) async fn check_earlier_read(&self, path: &str) -> Result<()> {
-        self.client().check_earlier_read(path, self.config.write_type).await.map_err(|error| match error.status() {
-            Status::Conflict => Error::Explained(Errno::BUSY, error.to_string()),
-            _ => error.into(),
+    pub(crate) async fn check_earlier_read(&self, path: &str, replaced: Option<NodeId>) -> Result<()> {
+        let modified_ms =
+            replaced.and_then(|id| Some(self.nodes.lock().get(id).ok()?.record.metadata.modified_ns / 1_000_000));
+        let loss = modified_ms.map_or(Loss::Removed, |modified_ms| Loss::Replaced { modified_ms });
+        self.client().check_earlier_read(path, loss, self.config.write_type).await.map_err(|error| {
+            match error.status() {
+                Status::Conflict => Error::Explained(Errno::BUSY, error.to_string()),
+                _ => error.into(),
+            }
         })
     }
 

@@ -200,7 +200,7 @@ impl Vfs {
     /// Deletes a file or an empty directory. An open file stays usable through a local copy and through cached data.
     pub async fn remove(&self, (parent, name): Name<'_>, call: Call) -> Result<()> {
         let ([path], _guard) = self.lock_names([(parent, Some(name))], Access::Change).await?;
-        self.check_earlier_read(&path).await?;
+        self.check_earlier_read(&path, None).await?;
         let change = self.name_change(parent, call);
         if self.queue_delete((parent, name), &path, &change).await? {
             return self.finish_removal((parent, name), None).await;
@@ -224,8 +224,9 @@ impl Vfs {
         if may_stay_queued && let Some(id) = self.rename_queued(from, [&old, &new]) {
             return self.move_node(id, [from, to], call);
         }
-        for path in [&old].into_iter().chain(overwrite.then_some(&new)) {
-            self.check_earlier_read(path).await?;
+        let replaced = self.nodes.lock().child(to.0, to.1).map(|node| node.record.id);
+        for (path, replaced) in [(&old, None)].into_iter().chain(overwrite.then_some((&new, replaced))) {
+            self.check_earlier_read(path, replaced).await?;
         }
         self.begin_change(&[&old, &new]).await?;
         self.rename_locked([from, to], [&old, &new], overwrite, call).await?;
