@@ -140,7 +140,7 @@ fn a_command_sees_the_changes_from_before_its_start() {
         bucket.local.run(&["cat", "/data/d/000"]);
         assert_eq!(length(&bucket.local.client(), &format!("new-{round}")), Err(Status::NotFound));
         bucket.prefix.put_all(["d/000", &path[6..]].map(|key| (key.to_owned(), content.clone().into_bytes())));
-        bucket.local.run(&[["load", "ls", "stat"][round], &path]);
+        bucket.local.run(&[["cat", "ls", "stat"][round], &path]);
         assert_eq!(bucket.local.run(&["cat", "/data/d/000"]), content.as_bytes());
     }
 }
