@@ -179,10 +179,12 @@ impl Cluster {
             Step::Create { client: who, path, write_type, overwrite, replaces, old_key } => {
                 client = Some([ALICE, BOB][usize::from(who)]);
                 let file = old_key.map_or(self.new_key(), |number| self.pick(number).0);
+                // The master finds no stored version there, because it does not ask the store.
+                let is_in_new_directory = self.one.pending.above(PATHS[path]).is_some();
                 Change::Create(Create {
                     mount: self.mount_at(PATHS[path]),
                     overwrite,
-                    replaces: replaces.then(|| b"v0".to_vec()),
+                    replaces: (replaces && !is_in_new_directory).then(|| b"v0".to_vec()),
                     ..create(file, PATHS[path], WriteType::ALL[write_type])
                 })
             }
