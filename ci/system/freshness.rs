@@ -117,6 +117,16 @@ fn a_program_that_polls_during_a_scan_sees_a_commit_and_then_the_files_of_that_c
 }
 
 #[test]
+fn a_read_that_has_switched_to_the_new_version_is_not_outdated() {
+    let bucket = Distant::new("fresh-switch", (1, 10), &[HOUR]);
+    let client = bucket.local.client();
+    assert_eq!(length(&client, "000"), Ok(10));
+    bucket.prefix.put("d/000", b"theirs".to_vec());
+    assert_eq!(client.read_file("/data/d/000").unwrap(), b"theirs");
+    write(&client, "000", WriteType::CacheThrough).unwrap();
+}
+
+#[test]
 fn an_outdated_miss_fails_the_replacement_of_its_file_but_not_the_removal() {
     let bucket = Distant::new("fresh-miss", (1, 10), &[HOUR]);
     let (client, new) = (bucket.local.client(), ["a", "b", "c"]);

@@ -218,7 +218,7 @@ impl Resolver {
         let is_from_cache = tolerance.since != Since::NEVER;
         if asks_store && !is_from_cache {
             let found = Box::pin(self.stat_likely(&mounted, path, self.view.likely(&mounted, path))).await?;
-            return Ok(ResolvedPath::current(mounted, found.into()));
+            return Ok(ResolvedPath::current(mounted, self.overlaid(path, found)?));
         }
         let habits = reader.map(|reader| Habits {
             has_session: self.leader.leases.has_session(reader.client),
@@ -226,7 +226,7 @@ impl Resolver {
             writes_behind: reader.peer.login.is_async_through,
         });
         if let Some(found) = self.view.fetch(&mounted.source, path, tolerance, habits).await {
-            return Ok(ResolvedPath { mounted, entry: found?.into(), is_from_cache });
+            return Ok(ResolvedPath { mounted, entry: self.overlaid(path, found?)?, is_from_cache });
         }
         // The file may have been changed through Citius during the wait.
         let habits = habits.filter(|_| self.is_only_in_store(path));
@@ -234,6 +234,12 @@ impl Resolver {
             Some(found) => Ok(ResolvedPath::cached(mounted, found?)),
             None => Box::pin(self.resolve(path, self.leader.now_ms())).await,
         }
+    }
+
+    /// Lays the state over an answer that a store has just given. A file may have been closed during the request, and later
+    /// readers get that file, even if the store has shown its successor already.
+    fn overlaid(&self, path: &NamespacePath, found: Found) -> Result<PathEntry, Failure> {
+        Ok(self.query_state(path)?.entry.unwrap_or_else(|| found.into()))
     }
 
     /// Looks up a path in the replicated state, in preparation for changing it. A name that the under-store would

@@ -52,11 +52,17 @@ impl ClientInner {
 
     /// Records the answer to a program's stat or open.
     pub(crate) fn note_answer(&self, path: &str, answer: Result<&Outcome, &Error>) {
-        let info = match answer {
-            Ok(Outcome::Info(info)) => Some(info),
-            Ok(Outcome::Opened(opened)) => Some(&opened.info),
+        let info = answer.map(|outcome| match outcome {
+            Outcome::Info(info) => Some(info),
+            Outcome::Opened(opened) => Some(&opened.info),
             _ => None,
-        };
+        });
+        self.note_info(path, info);
+    }
+
+    /// The same, with the metadata that the answer has.
+    pub(crate) fn note_info(&self, path: &str, answer: Result<Option<&FileInfo>, &Error>) {
+        let info = answer.ok().flatten();
         let is_missing = answer.is_err_and(|error| error.status() == Status::NotFound);
         if is_missing && self.guards_updates() {
             self.earlier_reads.lock().note_missing(path);

@@ -96,7 +96,13 @@ impl FileState {
         if self.versions().count() >= VERSIONS_MAX {
             return Err(version_changed(&version.path));
         }
-        let mut next = match Version::open(&self.client, &version.path, retry.deadline()).await {
+        let next = Version::open(&self.client, &version.path, retry.deadline()).await;
+        if !is_pinned {
+            // The program gets this answer in place of that to its open, and the store has just given it.
+            self.client.earlier_reads.lock().forget(version.path.as_str());
+            self.client.note_info(version.path.as_str(), next.as_ref().map(|next| Some(&next.info)));
+        }
+        let mut next = match next {
             Err(failed) if is_pinned && failed.status() != Status::PermissionDenied => return Err(error),
             next => next?,
         };
