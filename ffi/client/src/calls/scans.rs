@@ -40,7 +40,7 @@ impl ClientInner {
             None if subject.is_listing && !usual.trusts_missing => Need { since: now, ..Need::usual(usual, now) },
             None => Need::usual(usual, now),
         };
-        let since = seen_change.map_or(need.since, |at| at.max(need.since));
+        let since = seen_change.max(self.fallback.answered_at()).map_or(need.since, |at| at.max(need.since));
         Need { since, trusts_missing: need.trusts_missing && (subject.is_listing || !follows_writer), ..need }
     }
 

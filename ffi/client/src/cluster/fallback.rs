@@ -53,6 +53,8 @@ pub(crate) struct Fallback {
     workers: Mutex<Vec<Address>>,
     /// Held during a search. It has the end of the last one.
     search: futures::lock::Mutex<Option<Instant>>,
+    /// When a standby last answered.
+    answered_at: Mutex<Option<Instant>>,
     /// That of the server's own client, if this is the client of one of its users.
     server: OnceLock<Arc<Self>>,
     /// The standby that any client of this server has found last. While that is in use, the masters are away.
@@ -61,7 +63,7 @@ pub(crate) struct Fallback {
 
 impl Fallback {
     pub(crate) fn new(masters: &Arc<Masters>, config: &Config) -> Arc<Self> {
-        let (standby, workers, search, server, shared_standby) = Default::default();
+        let (standby, workers, search, answered_at, server, shared_standby) = Default::default();
         let (runtime, local) = (config.runtime, config.local);
         Arc::new(Self {
             masters: Arc::clone(masters),
@@ -70,6 +72,7 @@ impl Fallback {
             standby,
             workers,
             search,
+            answered_at,
             server,
             shared_standby,
         })
@@ -100,6 +103,11 @@ impl Fallback {
     /// The standby that answers this client's reads, if the masters are away.
     pub(crate) fn standby(&self) -> Option<Arc<Peer>> {
         self.standby.lock().clone()
+    }
+
+    /// When a standby last answered. It has asked the store, so a master's cache from before then may be older than that answer.
+    pub(crate) fn answered_at(&self) -> Option<Instant> {
+        *self.answered_at.lock()
     }
 
     /// Returns the result of `from_masters`, unless a standby answers `request` first. `convert` takes that answer.
@@ -162,7 +170,10 @@ impl Fallback {
                 self.standby.lock().take_if(|current| Arc::ptr_eq(current, standby));
                 None
             }
-            answer => Some(answer),
+            answer => {
+                *self.answered_at.lock() = Some(self.runtime.lease_time());
+                Some(answer)
+            }
         }
     }
 
