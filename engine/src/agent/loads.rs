@@ -1,5 +1,5 @@
 //! Limits the blocks that a worker loads at once. A fetch cannot be recalled, so loads begin only what arrives within a
-//! few seconds. The others wait here, where a cancelled one is simply dropped.
+//! few round trips. The others wait here, where a cancelled one is simply dropped.
 
 use citius_understore::{Budget, FileId, Reservation};
 use citius_wire::{ClientId, FileKey, MountId, Window};

@@ -1,30 +1,38 @@
 //! How far the window of a transfer grows: the bytes that it may have in flight.
 //!
-//! A window grows by twice the bytes that were delivered lately. It therefore triples with each round trip until the
-//! link is full, and then holds what the link delivers in four seconds. On a slow link it stays small, so that no
-//! request runs into its time limit. A transfer that guesses nothing can take those four seconds after its first round trip.
+//! A window grows by twice the bytes that were delivered in the last three round trips. It therefore triples with each
+//! round trip until the link is full, and then holds what the link delivers in six. The round trip is the longest wait for
+//! a delivery, so the window opens in as many rounds on a distant link as on a near one. On a slow link it holds at most
+//! 20 seconds, so that no request runs into its time limit.
 
 use std::time::Duration;
 
-/// Delivered bytes count less by the factor e after this time.
-const DECAY_TIME: Duration = Duration::from_secs(2);
+/// Delivered bytes count less by the factor e after this many round trips, within the two limits below.
+const DECAY_ROUND_TRIPS: u32 = 3;
+const DECAY_TIME_MIN: Duration = Duration::from_millis(1);
+const DECAY_TIME_MAX: Duration = Duration::from_secs(10);
 /// Enough for 100 Gbit/s with requests that take a quarter of a second.
 const GROWTH_BYTES_MAX: u64 = 3 << 30;
-/// A shorter transfer counts as this long, so that a small first delivery shows no enormous speed.
-const MEASURED_TIME_MIN: Duration = Duration::from_millis(100);
 
 /// The recent deliveries of one transfer. Has no clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Window {
     recent_bytes: f64,
     recorded_at: Duration,
+    round_trip: Duration,
 }
 
 impl Window {
     /// Records a delivery. With 0 bytes, it only lets time pass. `now` counts from any fixed start.
     pub fn record(&mut self, bytes: u64, now: Duration) {
         let elapsed = now.saturating_sub(std::mem::replace(&mut self.recorded_at, now));
-        self.recent_bytes = self.recent_bytes * (-elapsed.div_duration_f64(DECAY_TIME)).exp() + bytes as f64;
+        if bytes > 0 {
+            self.round_trip = self.round_trip.max(elapsed);
+        }
+        self.recent_bytes = self.recent_bytes * self.remainder_after(elapsed) + bytes as f64;
+        if self.recent_bytes < 1.0 {
+            self.round_trip = Duration::ZERO;
+        }
     }
 
     /// The bytes that the transfer may have in flight beyond those that it began with.
@@ -32,10 +40,17 @@ impl Window {
         ((2.0 * self.recent_bytes) as u64).min(GROWTH_BYTES_MAX)
     }
 
-    /// The same, as if the transfer had always had its speed so far. Its times must count from its beginning.
+    /// The same, as if the transfer had always had its speed so far: seven times its first round, not twice. Only a
+    /// transfer that guesses nothing may take that. Its times must count from its beginning.
     pub fn full_growth_bytes(&self) -> u64 {
-        let weight = 1.0 - (-self.recorded_at.max(MEASURED_TIME_MIN).div_duration_f64(DECAY_TIME)).exp();
+        let weight = (1.0 - self.remainder_after(self.recorded_at)).max(f64::EPSILON);
         Self { recent_bytes: self.recent_bytes / weight, ..*self }.growth_bytes()
+    }
+
+    /// How much a delivered byte counts after `time`.
+    fn remainder_after(&self, time: Duration) -> f64 {
+        let decay_time = self.round_trip.saturating_mul(DECAY_ROUND_TRIPS).clamp(DECAY_TIME_MIN, DECAY_TIME_MAX);
+        (-time.div_duration_f64(decay_time)).exp()
     }
 }
 
@@ -44,23 +59,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holds_four_seconds_of_a_steady_link_and_forgets_them() {
+    fn holds_six_round_trips_of_a_steady_link_and_forgets_them() {
         let mut window = Window::default();
-        (0..3000).for_each(|step| window.record(1 << 20, Duration::from_millis(10 * step)));
-        assert!((395..=405).contains(&(window.growth_bytes() >> 20)), "{window:?}");
+        (50..3000).for_each(|step| window.record(1 << 20, Duration::from_millis(10 * step)));
+        assert!((295..=305).contains(&(window.growth_bytes() >> 20)), "{window:?}");
         window.record(0, Duration::from_secs(90));
-        assert_eq!(window.growth_bytes(), 0);
+        assert_eq!((window.growth_bytes(), window.round_trip), (0, Duration::ZERO));
         window.record(u64::MAX, Duration::from_secs(90));
         assert_eq!(window.growth_bytes(), GROWTH_BYTES_MAX);
     }
 
+    /// The growth in MiB after each of two rounds. The first has 64 MiB, and the second twice as much.
+    fn growths_mib(round_trip_ms: u64) -> [[u64; 2]; 2] {
+        let mut window = Window::default();
+        [1, 2].map(|round| {
+            window.record(round * (64 << 20), Duration::from_millis(round * round_trip_ms));
+            [window.growth_bytes() >> 20, window.full_growth_bytes() >> 20]
+        })
+    }
+
     #[test]
-    fn the_first_delivery_shows_the_speed_of_the_link() {
-        let after_mib = |ms| {
-            let mut window = Window::default();
-            window.record(64 << 20, Duration::from_millis(ms));
-            window.full_growth_bytes() >> 20
-        };
-        assert_eq!([0, 200, 2000, 60_000].map(after_mib), [2624, 1345, 202, 128]);
+    fn opens_in_the_same_rounds_at_any_distance() {
+        for round_trip_ms in [1, 20, 130, 3000] {
+            assert_eq!(growths_mib(round_trip_ms), [[128, 451], [347, 714]], "{round_trip_ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_slow_link_gets_little_more_than_it_has_shown() {
+        assert_eq!([10_000, 60_000].map(|ms| growths_mib(ms)[0][1]), [202, 128]);
     }
 }
