@@ -13,8 +13,8 @@ use crate::error::Error;
 use crate::write::block_writer::{FailedAttempt, Target, no_worker_for_file};
 use citius_rpc::{Channel, Checkout, Deadline, Fault, STOP_CHECK_INTERVAL, Usage, race};
 use citius_wire::{
-    Closing, CopiedRange, Failure, Handle, Owner, Publish, Published, Restage, Stage, StageCopy, StageParts, Status,
-    TakeParts, UploadName,
+    Closing, CopiedRange, Failure, Handle, Owner, Publish, Published, Request, Restage, Stage, StageCopy, StageParts,
+    Status, TakeParts, UploadName,
 };
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// How often to check whether a worker that has not answered is still an active member of the cluster.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// For a request that has the time limit of a transfer; see [`Publisher::call`].
+const UNTIL_DEADLINE: Option<&fn() -> bool> = None;
 
 /// The connection to the worker that uploads the file, and the blocks that this worker has not uploaded yet.
 #[derive(Default)]
@@ -46,12 +48,15 @@ struct Attempts<'a> {
     target: Target<'a>,
     owner: Owner,
     retry: Retry<'a>,
+    /// Whether an attempt has got no reply.
+    is_interrupted: bool,
 }
 
 impl<'a> Attempts<'a> {
     fn new(target: Target<'a>) -> Result<Self, Error> {
         let owner = target.routes.owner(target.created.place, 0).ok_or_else(no_worker_for_file)?;
-        Ok(Self { target, owner, retry: Retry::new(target.client.transfer_deadline(), target.client) })
+        let retry = Retry::new(target.client.transfer_deadline(), target.client);
+        Ok(Self { target, owner, retry, is_interrupted: false })
     }
 
     fn deadline(&self) -> Deadline {
@@ -151,20 +156,8 @@ impl Publisher {
         upload: &UploadName,
         length: u64,
     ) -> Result<(), Error> {
-        let mut attempts = Attempts::new(target)?;
-        loop {
-            let failed = match self.receive_staged(&attempts, 0).await {
-                Ok((channel, handle)) => {
-                    let take = TakeParts { handle: *handle, upload: upload.clone(), length };
-                    match attempts.deadline().limit(channel.call(&take)).await {
-                        Ok(_) => return Ok(()),
-                        Err(fault) => (fault, channel.was_idle()),
-                    }
-                }
-                Err(failed) => failed,
-            };
-            self.before_retry(&mut attempts, failed).await?;
-        }
+        let take = |handle| TakeParts { handle, upload: upload.clone(), length };
+        self.call(&mut Attempts::new(target)?, take, UNTIL_DEADLINE).await.map(drop)
     }
 
     /// Has the under-store copy the file that `capability` names, and waits until it has.
@@ -174,20 +167,8 @@ impl Publisher {
         capability: &[u8],
         should_continue: &impl Fn() -> bool,
     ) -> Result<(), Error> {
-        let mut attempts = Attempts::new(target)?;
-        loop {
-            let failed = match self.receive_staged(&attempts, 0).await {
-                Ok((channel, handle)) => {
-                    let copy = StageCopy { handle: *handle, capability: capability.into() };
-                    match race(channel.call(&copy), attempts.watch_copy(should_continue)).await {
-                        Ok(_) => return Ok(()),
-                        Err(fault) => (fault, channel.was_idle()),
-                    }
-                }
-                Err(failed) => failed,
-            };
-            self.before_retry(&mut attempts, failed).await?;
-        }
+        let copy = |handle| StageCopy { handle, capability: capability.into() };
+        self.call(&mut Attempts::new(target)?, copy, Some(should_continue)).await.map(drop)
     }
 
     /// Waits until all blocks are uploaded, and then has the worker make the file visible in the under-store.
@@ -198,22 +179,37 @@ impl Publisher {
         closing: Closing,
     ) -> Result<Published, Error> {
         let mut attempts = Attempts::new(target)?;
-        let mut is_interrupted = false;
+        let publish = |handle| Publish { handle, length, closing: closing.clone() };
+        let published = self.call(&mut attempts, publish, UNTIL_DEADLINE).await;
+        published.map_err(|error| with_doubt(error, attempts.is_interrupted))
+    }
+
+    /// Waits until all blocks are staged, and repeats a request until it has its reply. With `should_continue`, that is
+    /// asked in place of a time limit.
+    async fn call<R: Request>(
+        &mut self,
+        attempts: &mut Attempts<'_>,
+        request: impl Fn(Handle) -> R,
+        should_continue: Option<&impl Fn() -> bool>,
+    ) -> Result<R::Reply, Error> {
         loop {
-            let failed = match self.receive_staged(&attempts, 0).await {
+            let failed = match self.receive_staged(attempts, 0).await {
                 Ok((channel, handle)) => {
-                    let publish = Publish { handle: *handle, length, closing: closing.clone() };
-                    match attempts.deadline().limit(channel.call(&publish)).await {
-                        Ok(published) => return Ok(published),
-                        Err(fault) => {
-                            is_interrupted |= matches!(fault, Fault::Broken(_) | Fault::TimedOut(_));
-                            (fault, channel.was_idle())
-                        }
-                    }
+                    let request = request(*handle);
+                    let called = match should_continue {
+                        Some(go_on) => race(channel.call(&request), attempts.watch_copy(go_on)).await,
+                        None => attempts.deadline().limit(channel.call(&request)).await,
+                    };
+                    let fault = match called {
+                        Ok(reply) => return Ok(reply),
+                        Err(fault) => fault,
+                    };
+                    attempts.is_interrupted |= matches!(fault, Fault::Broken(_) | Fault::TimedOut(_));
+                    (fault, channel.was_idle())
                 }
                 Err(failed) => failed,
             };
-            self.before_retry(&mut attempts, failed).await.map_err(|error| with_doubt(error, is_interrupted))?;
+            self.before_retry(attempts, failed).await?;
         }
     }
 
