@@ -4,6 +4,7 @@
 //! It runs on tokio. It reads the memory of a shard only through blocks that the shard shares.
 
 mod access;
+mod buffers;
 mod clock;
 mod copy;
 mod dirty_files;
@@ -78,8 +79,8 @@ const MANY_TASKS: usize = 1_000;
 const RINGS_MAX: usize = 64;
 /// Transfers with stores have at most one part in this many of the memory tier in flight.
 const IN_FLIGHT_PART: u64 = 2;
-/// Bytes in flight of all uploads that read other workers or the journal. Their buffers are outside the memory tier.
-const BUFFERED_BYTES_MAX: usize = 256 << 20;
+/// The part of that for ranges which a store is asked to copy. If it refuses, its adapter downloads them.
+const COPIED_BYTES_MAX: usize = 256 << 20;
 
 /// The state of a worker that its agent's tasks share.
 pub(crate) struct SharedWorkerState {
@@ -154,8 +155,8 @@ impl SharedWorkerState {
         let Member { worker, incarnation, .. } = config.registration.member;
         let client = ClientId::of_worker(worker, incarnation);
         let zone = config.registration.member.zone.clone();
-        let buffered_bytes = citius_rpc::memory_budget(BUFFERED_BYTES_MAX) as u64;
-        let budget = Budget::new(config.registration.memory_bytes / IN_FLIGHT_PART, buffered_bytes);
+        let copied_bytes = citius_rpc::memory_budget(COPIED_BYTES_MAX) as u64;
+        let budget = Budget::new(config.registration.memory_bytes / IN_FLIGHT_PART, copied_bytes);
         Arc::new(Self {
             worker,
             incarnation,

@@ -4,6 +4,7 @@
 //! take turns, so the completion waits for a part that is under way, and does not send it again.
 
 use super::SharedWorkerState;
+use super::buffers::BufferRoom;
 use super::master::unexpected_outcome;
 use super::publication::{MASTER_TIMEOUT, Publication};
 use super::publish::final_failure;
@@ -18,13 +19,11 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// The largest part, and the bytes of all parts that are copied from the journal or from other workers.
-const BUFFERED_BYTES_MAX: usize = 256 << 20;
-/// How long a part waits for those buffers, which a stalled store of another mount may hold.
-const BUFFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest part that is passed on.
+const PART_BYTES_MAX: u64 = 256 << 20;
 /// Parts that may be under way or waiting.
 const PARTS_MAX: usize = 16 << 10;
 /// How long a request that is not awaited waits all the same, so that an S3 client does not outrun the bucket.
@@ -34,7 +33,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct PassedParts {
     uploads: Mutex<HashMap<UploadId, Weak<Sending>>>,
     room: Semaphore,
-    buffers: Semaphore,
 }
 
 /// The state that the parts of one upload share.
@@ -46,11 +44,7 @@ struct Sending {
 
 impl Default for PassedParts {
     fn default() -> Self {
-        Self {
-            uploads: Mutex::default(),
-            room: Semaphore::new(PARTS_MAX),
-            buffers: Semaphore::new(buffered_bytes_max()),
-        }
+        Self { uploads: Mutex::default(), room: Semaphore::new(PARTS_MAX) }
     }
 }
 
@@ -109,7 +103,7 @@ impl SharedWorkerState {
         let store = self.store(claims.mount).await?;
         let qualifies = matches!(claims.origin, Origin::Backlog { .. })
             && number > 0
-            && claims.length <= buffered_bytes_max() as u64
+            && claims.length <= PART_BYTES_MAX
             && store.bucket().is_some_and(|bucket| bucket.joins_parts(&[claims.length]));
         let room = qualifies.then(|| self.passed_parts.room.try_acquire().ok()).flatten();
         let _room = room.ok_or_else(|| refusal("it takes no such part now"))?;
@@ -117,7 +111,7 @@ impl SharedWorkerState {
         let _turn = sending.turn(number).await;
         let reservation = sending.share.reserve(claims.length, store.traffic()).await;
         let Some(upload) = self.upload_lacking(claims, name, number, &sending).await? else { return Ok(()) };
-        let (content, _buffers) = self.content_of_part(claims).await?;
+        let content = self.content_of_part(claims).await?;
         let record = record_of(&upload)?;
         let sent = async {
             store.stage(&record.path, record.file_id, None).await?.put_part(&record, number.into(), content).await
@@ -194,9 +188,9 @@ impl SharedWorkerState {
         if failure.status == Status::AlreadyExists { Ok(()) } else { Err(failure) }
     }
 
-    /// Borrows the blocks of a part that are in this worker's memory, and reads the others into buffers.
-    async fn content_of_part(&self, claims: &Claims) -> Result<(Vec<Bytes>, Option<SemaphorePermit<'_>>), Failure> {
-        let (mut content, mut buffers) = (Vec::new(), None);
+    /// Borrows the blocks of a part that are in this worker's memory, and reads the others into buffers, if those fit.
+    async fn content_of_part(&self, claims: &Claims) -> Result<Vec<Bytes>, Failure> {
+        let mut content = Vec::new();
         for index in 0..block_count(claims.length, claims.block_bytes) as u32 {
             let length = block_length(claims.length, claims.block_bytes, index);
             if let Ok(bytes) = self.borrow_memory(claims, BlockId { file: claims.file, index }, 0..length).await {
@@ -204,17 +198,17 @@ impl SharedWorkerState {
                 continue;
             }
             let start = u64::from(index) * u64::from(claims.block_bytes);
-            if buffers.is_none() {
-                let room =
-                    timeout(BUFFER_TIMEOUT, self.passed_parts.buffers.acquire_many((claims.length - start) as u32));
-                buffers = Some(room.await.ok().and_then(Result::ok).ok_or_else(|| refusal("no buffer is free"))?);
-            }
             let end = start + u64::from(length);
             for offset in (start..end).step_by(PAGE_BYTES) {
-                content.push(self.read_unpersisted(claims, offset..end.min(offset + PAGE_BYTES as u64)).await?);
+                let piece = offset..end.min(offset + PAGE_BYTES as u64);
+                let room = BufferRoom::take(&self.cache, piece.end - piece.start);
+                if !room.fits() {
+                    return Err(refusal("the worker's memory has no room for the part"));
+                }
+                content.push(room.fill(self.read_unpersisted(claims, piece).await?));
             }
         }
-        Ok((content, buffers))
+        Ok(content)
     }
 
     async fn parts_to_pass(&self, name: &UploadName, number: Option<u16>) -> Result<(Upload, Vec<Part>), Failure> {
@@ -231,10 +225,6 @@ impl SharedWorkerState {
         let change = ObjectOperation::Change(ObjectChange::Pass(name.clone(), Box::new(step)));
         self.master.report(Operation::Object(Box::new(change)), FileKey(name.id.0), MASTER_TIMEOUT).await
     }
-}
-
-fn buffered_bytes_max() -> usize {
-    citius_rpc::memory_budget(BUFFERED_BYTES_MAX)
 }
 
 fn record_of(upload: &BucketUpload) -> Result<StagedRecord, Failure> {

@@ -133,15 +133,13 @@ impl Attempt {
 
     async fn write(&self, publication: &mut Publication<'_>) -> Result<(), Failure> {
         let source = &self.job.source;
-        publication.share.note_buffered();
         for start in (0..source.length).step_by(PIECE_BYTES) {
             if self.is_cancelled.load(Ordering::Relaxed) {
                 return Err(Failure::new(Status::Aborted, "the file was deleted, replaced or renamed"));
             }
-            let bytes = self
-                .worker_state
-                .read_unpersisted(source, start..source.length.min(start + PIECE_BYTES as u64))
-                .await?;
+            let end = source.length.min(start + PIECE_BYTES as u64);
+            let room = publication.room_for_buffer(end - start);
+            let bytes = room.fill(self.worker_state.read_unpersisted(source, start..end).await?);
             let is_small = source.length <= PUT_BYTES_MAX as u64;
             let written = if is_small { publication.write_whole(bytes).await } else { publication.write(bytes).await };
             written.map_err(failure_of)?;

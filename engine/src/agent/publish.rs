@@ -381,8 +381,8 @@ impl WrittenFile<'_> {
         self.length += range.len() as u64;
     }
 
-    async fn read(&self, index: u32, range: Range<usize>, fill: Fill) -> Result<Bytes, Failure> {
-        self.worker_state.read_written(self.claims, (index, range), fill, &self.publication.share).await
+    async fn read(&mut self, index: u32, range: Range<usize>, fill: Fill) -> Result<Bytes, Failure> {
+        self.worker_state.read_written(self.claims, (index, range), fill, &mut self.publication).await
     }
 
     /// Any failure is final, because the staged bytes then differ from the block.

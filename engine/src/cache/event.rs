@@ -165,6 +165,13 @@ pub(crate) enum Event {
     Freed {
         bytes: u64,
     },
+    /// An upload has copied bytes into a buffer. As many bytes of the memory are kept free, until [`Event::Unbuffered`].
+    Buffered {
+        bytes: u64,
+    },
+    Unbuffered {
+        bytes: u64,
+    },
     /// A shard keeps unused pages, which [`Command::Trim`] would free.
     Spare {
         shard: u16,

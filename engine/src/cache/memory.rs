@@ -3,12 +3,15 @@
 //! Pages are counted from their grant until a shard has really freed them, whoever uses them meanwhile. The sizes of
 //! blocks only estimate what an eviction will free: small blocks share pages, and a reply may still be sent from an
 //! evicted block.
+//!
+//! Blocks are also evicted for the buffers of uploads. Those take no pages, so a stalled store makes no writer wait.
 
 use super::Cache;
 use super::entries::{Class, Entry};
 use super::event::{Command, EntryId, MemoryUsage, Purpose, Refusal, Ticket};
 use super::writers::{Growth, WriteRequest};
 use citius_wire::FileKey;
+use citius_wire::units::PAGE_BYTES;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How long writers and loads wait for memory that others will release, while none of their kind gets any.
@@ -43,6 +46,7 @@ pub(super) struct Budget {
     pub(super) capacity_bytes: u64,
     memfds_max: u64,
     granted_bytes: u64,
+    pub(super) buffered_bytes: u64,
     reads: VecDeque<ReadRequest>,
     /// Bytes that a trim of each shard may free, before and after it was ordered.
     spare: BTreeMap<u16, u64>,
@@ -94,6 +98,12 @@ impl Cache {
             mapped_bytes: totals.of(Class::Mapped),
             fetching_bytes: totals.busy_bytes,
         }
+    }
+
+    /// Whether the buffers of uploads are at most `bytes_max`, and fit beside the blocks that cannot be evicted.
+    pub(crate) fn buffers_fit(&self, bytes_max: u64) -> bool {
+        let written_bytes = self.writers.held_bytes() + self.entries.memory().of(Class::Draining);
+        self.budget.buffered_bytes <= self.room().saturating_sub(written_bytes).min(bytes_max)
     }
 
     pub(crate) fn waiting_writers(&self) -> usize {
@@ -211,7 +221,8 @@ impl Cache {
     pub(super) fn make_room(&mut self) {
         let is_speculative =
             self.writers.admitted.is_empty() && self.budget.reads.front().is_some_and(|read| read.is_speculative);
-        let mut shortage = self.demand(is_speculative).saturating_sub(self.budget.free_bytes());
+        let buffered_bytes = self.budget.buffered_bytes - self.budget.buffered_bytes % PAGE_BYTES as u64;
+        let mut shortage = (self.demand(is_speculative) + buffered_bytes).saturating_sub(self.budget.free_bytes());
         if shortage > 0 {
             shortage = shortage.saturating_sub(self.trim());
         }

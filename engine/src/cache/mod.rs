@@ -220,6 +220,8 @@ impl Cache {
             Event::WriteEnded(writer) => self.writers.end(writer).into_iter().for_each(|ticket| self.refuse(ticket)),
             Event::NotSpilled { writer, has_failed } => self.cancel_spill(writer, has_failed),
             Event::Freed { bytes } => self.budget.release(bytes),
+            Event::Buffered { bytes } => self.budget.buffered_bytes += bytes,
+            Event::Unbuffered { bytes } => self.budget.buffered_bytes -= bytes,
             Event::Spare { shard, bytes } => self.budget.add_spare(shard, bytes),
             Event::Trimmed { shard } => self.budget.end_trim(shard),
             Event::Inserted { id, shard, block, file, size, arrival, at_ms } => {

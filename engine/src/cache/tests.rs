@@ -164,6 +164,21 @@ impl Rig {
 
 const MEMORY: Location = Location::Memory { shard: 0 };
 
+#[test]
+fn buffers_of_uploads_evict_blocks_and_keep_no_writer_waiting() {
+    let mut rig = Rig::new(192, &[]);
+    rig.scan(0..3);
+    let cached = |rig: &Rig| (0..3).filter(|key| rig.locations(*key) == [MEMORY]).count();
+    rig.send([Event::Buffered { bytes: MIB }]);
+    assert_eq!(cached(&rig), 3, "less than a page");
+    rig.send([Event::Buffered { bytes: 99 * MIB }]);
+    assert_eq!((cached(&rig), rig.cache.buffers_fit(100 * MIB), rig.cache.buffers_fit(99 * MIB)), (1, true, false));
+    (3..6).for_each(|key| rig.put(key, &format!("written/{key}"), Arrival::Written(Key::Provisional, Retention::Kept)));
+    assert!(!rig.cache.buffers_fit(u64::MAX));
+    rig.send([Event::Unbuffered { bytes: 100 * MIB }]);
+    assert!(rig.cache.buffers_fit(0));
+}
+
 /// Two slow writers with 4 MiB each once kept a file of 2 MB waiting for 300 s.
 #[test]
 fn slow_writers_keep_only_what_they_have_written() {
