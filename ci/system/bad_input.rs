@@ -541,8 +541,13 @@ fn missing_hugepages_are_reported_with_a_fix() {
     assert_eq!(log.contains(" on glommio, "), !is_on_epoll, "{log}");
     assert_eq!(log.contains("nr_hugepages"), backing != "hugetlb", "{backing}: {log}");
 
-    let log = banner(&Process::local(&["--hugepage-pool=false"]));
+    let local = Process::local(&["--hugepage-pool=false"]);
+    let log = banner(&local);
     assert!(!log.contains("hugetlb") && !log.contains("nr_hugepages"), "{log}");
+    // The allocator once forbade transparent hugepages to the whole process, so the tier always had small pages.
+    let may_have_them =
+        |pid: &str| std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains("THP_enabled:\t1");
+    assert!(may_have_them(&local.id().to_string()) || !may_have_them("self"));
 }
 
 /// Hundreds of idle connections must not keep other clients out.

@@ -53,6 +53,7 @@ const LOG_FILTER_DEFAULT: &str = "warn,glommio=error,openraft=off,hdfs_native=of
 /// Runs the command that the arguments of the process name.
 fn run() -> ExitCode {
     signals::exit_on_stop_if_init();
+    memory::allow_hugepages();
     let arguments = args::from_fstab(std::env::args_os().collect());
     // Arguments that cannot be parsed may still include --json.
     let has_json = arguments.iter().take_while(|argument| *argument != "--").any(|argument| argument == "--json");

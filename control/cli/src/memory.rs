@@ -10,6 +10,13 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(5);
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
+/// Allows transparent hugepages again. The allocator must not ask for them, and so has forbidden them to the whole process
+/// and its children. The memory tier needs them: small pages take three times the CPU.
+pub(crate) fn allow_hugepages() {
+    // The tier finds out by itself which pages it gets.
+    let _ = rustix::thread::disable_transparent_huge_pages(false);
+}
+
 /// Gives freed memory back to the system. By itself the allocator does that only while the process goes on allocating.
 pub(crate) async fn keep_purging() {
     loop {
