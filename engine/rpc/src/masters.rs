@@ -7,7 +7,7 @@ use crate::dialer::Dialer;
 use crate::fault::Fault;
 use crate::peer::{Checkout, Peer, Usage};
 use crate::runtime::{Address, race};
-use citius_wire::{KnownMasters, LEADER_PROBE_INTERVAL, Prelude, Request, Status, Token};
+use citius_wire::{ClusterId, KnownMasters, LEADER_PROBE_INTERVAL, Prelude, Request, Status, Token};
 use core::time::Duration;
 use futures::lock::Mutex as AsyncMutex;
 use parking_lot::Mutex;
@@ -78,6 +78,11 @@ impl Masters {
     /// `HOST:PORT` of all masters that are known, the most likely leader first.
     pub fn addresses(&self) -> Vec<String> {
         self.known.lock().addresses().to_vec()
+    }
+
+    /// The cluster, once its leader has answered.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.known.lock().cluster()
     }
 
     /// As [`Masters::addresses`], but returns `None` instead of waiting for another thread.

@@ -41,6 +41,13 @@ pub struct LeaseGrant {
     pub age_ms: Option<u32>,
 }
 
+impl LeaseGrant {
+    /// Whether the client may cache under this grant. Otherwise the grant only tells the age of an answer.
+    pub fn is_lease(self) -> bool {
+        self.valid_ms > 0
+    }
+}
+
 /// The part of a [`Poll`](crate::Poll) that asks for recalls of metadata leases, which name the directories that the
 /// client must drop from its cache.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]

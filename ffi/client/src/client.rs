@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::endpoint::Endpoint;
 use crate::endpoint::sign_in::{RENEWAL_CHECK_INTERVAL, Renewal};
 use crate::error::Error;
-use crate::freshness::{EarlierReads, Scans};
+use crate::freshness::{EarlierReads, ReadBoard, Scans};
 use crate::mapped::blocks::BlockCache;
 use crate::mapped::file_map::FileMaps;
 use crate::mapped::queue::MapQueue;
@@ -48,6 +48,7 @@ pub(crate) struct ClientInner {
     pub(crate) metadata: Arc<Mutex<MetadataCache>>,
     pub(crate) scans: Mutex<Scans>,
     pub(crate) earlier_reads: Arc<Mutex<EarlierReads>>,
+    pub(crate) read_board: Mutex<ReadBoard>,
     pub(crate) peers: Peers,
     pub(crate) rings: Rings,
     /// Each query for the reason of a wait holds a clone, so that they can be counted.
@@ -114,6 +115,7 @@ impl AsyncClient {
                 .shared_reads
                 .clone()
                 .map_or_else(|| Arc::new(Mutex::new(EarlierReads::new(config.is_posix_mount()))), |shared| shared.0),
+            read_board: Mutex::default(),
             peers: Peers::new(Arc::clone(&dialer)),
             rings: Rings::default(),
             questions: Arc::default(),

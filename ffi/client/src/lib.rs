@@ -91,7 +91,7 @@ pub use endpoint::sign_in::Identity;
 pub use endpoint::{Endpoint, Location, expand_home};
 pub use error::{Error, none_if_missing};
 pub use exit::ExitCheck;
-pub use freshness::{Asker, Loss, SharedReads};
+pub use freshness::{Age, Asker, Loss, SharedReads};
 pub use lookup::is_link;
 pub use mapped::file_map::FileMap;
 pub use mapped::view::{ReadBytes, View};

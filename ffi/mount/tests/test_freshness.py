@@ -77,6 +77,56 @@ def test_the_scan_of_one_process_gives_no_old_answer_to_another(here, put):
     assert subprocess.check_output(["cat", paths[99]]) == b"new"
 
 
+@pytest.mark.parametrize("look", ["stat", "list"])
+def test_the_kernel_shows_no_old_answer_of_a_scan_to_another_process(here, put, directory, look):
+    for number in range(100):
+        put(f"d/{number:03}", b"old")
+    put("d/last/file", b"old")
+    time.sleep(2 * SECOND)
+    paths = sorted(path for path in (here / "d").iterdir() if path.name != "last")
+    citius.connect().list(f"{directory}/d/last")
+    put("d/last/file", b"longer")
+    for path in paths:
+        path.stat()
+        time.sleep(SECOND / 70)
+    if look == "list":
+        os.listdir(here / "d/last")
+    (here / "d/last/file").stat()
+    assert subprocess.check_output(["stat", "--format=%s", here / "d/last/file"]) == b"6\n"
+
+
+@pytest.mark.parametrize("old", [b"old", None])
+@pytest.mark.parametrize("reader", ["folder", "library"])
+def test_an_outdated_read_through_one_interface_guards_a_write_through_the_other(
+    cluster, here, put, stored, directory, reader, old
+):
+    client = citius.connect()
+
+    def read():
+        with contextlib.suppress(FileNotFoundError):
+            with open(here / "list", "rb") if reader == "folder" else client.open(f"{directory}/list", "rb") as file:
+                return file.read()
+
+    def write():
+        with client.open(f"{directory}/list", "wb") if reader == "folder" else open(here / "list", "wb") as file:
+            file.write(b"mine")
+
+    put("list" if old else "other", b"old")
+    cluster.run("mount", "set", "/s3", "--sync-interval=1h")
+    try:
+        assert read() == old
+        put("list", b"theirs")
+        assert read() == old
+    finally:
+        cluster.run("mount", "set", "/s3", "--sync-interval=auto")
+    wait_until(lambda: subprocess.run(["cat", here / "list"], capture_output=True, check=False).stdout == b"theirs")
+    with pytest.raises(OSError, check=lambda error: error.errno in (errno.EBUSY, errno.ESTALE)):
+        write()
+    assert (stored() / "list").read_bytes() == read() == b"theirs"
+    write()
+    assert (stored() / "list").read_bytes() == b"mine"
+
+
 @pytest.mark.parametrize("way", ["open", "rename", "unlink", "backup", "truncate"])
 def test_an_outdated_read_fails_the_next_replacement(cluster, here, put, stored, way):
     def replace():
@@ -172,8 +222,10 @@ def test_an_outdated_read_fails_an_edit_of_the_newer_version(cluster, here, put,
     finally:
         cluster.run("mount", "set", "/s3", "--sync-interval=auto")
     wait_until(lambda: (here / "list").stat().st_size == 6)
-    with pytest.raises(OSError, check=lambda error: error.errno == errno.EBUSY):
-        os.open(here / "list", os.O_RDWR)
+    for _ in range(2):
+        with pytest.raises(OSError, check=lambda error: error.errno == errno.EBUSY):
+            os.open(here / "list", os.O_RDWR)
+    assert (here / "list").read_bytes() == b"theirs"
     with open(here / "list", "r+b") as file:
         file.write(file.read() + b"!")
     assert (stored() / "list").read_bytes() == b"theirstheirs!"

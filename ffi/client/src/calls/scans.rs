@@ -1,8 +1,8 @@
-//! Tells the scan of the calling process about each call, and asks it how old the answer may be.
+//! Tells the scan and the earlier reads of the calling process about each call, and asks how old the answer may be.
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
-use crate::freshness::{Asker, Need, Scan, Subject, sight_of};
+use crate::freshness::{Asker, Loss, Need, Read, Reader, Scan, Subject, sight_of};
 use citius_wire::{EntryKind, FileInfo, Freshness, Operation, Outcome, Status};
 use std::time::Instant;
 
@@ -15,6 +15,39 @@ impl ClientInner {
     /// program has not sent, and a job has its own.
     pub(crate) fn guards_updates(&self) -> bool {
         self.usual_freshness().trusts_missing && self.config.fresh_since.is_none()
+    }
+
+    /// The calling process, as the board of reads knows it. A POSIX mount cannot see into every PID namespace.
+    fn reader(&self) -> Option<Reader> {
+        let is_mount = self.config.is_posix_mount();
+        let (process, user) = match Asker::current() {
+            Asker::Process { id, user, .. } if is_mount => (id, user),
+            _ if is_mount => return None,
+            _ => (std::process::id(), rustix::process::geteuid().as_raw()),
+        };
+        (process != 0).then_some(Reader { cluster: self.masters.cluster()?, user, process, is_mount })
+    }
+
+    /// Records an answer to the calling process that may be outdated.
+    pub(crate) fn note_earlier_read(&self, path: &str, read: Read) {
+        self.earlier_reads.lock().note(path, read);
+        if let Some(reader) = self.reader() {
+            self.read_board.lock().post(reader, path, read);
+        }
+    }
+
+    /// The earlier reads on which a change of `path` may rest: one through this interface, and one through the other kind.
+    pub(crate) fn reads_to_check(&self, path: &str, loss: Loss) -> Vec<Read> {
+        let reader = self.reader().filter(|_| self.guards_updates());
+        let elsewhere = reader.and_then(|reader| self.read_board.lock().find(reader.other_kind(), path));
+        self.earlier_reads.lock().due_for(path, loss, elsewhere)
+    }
+
+    pub(crate) fn forget_earlier_read(&self, path: &str) {
+        self.earlier_reads.lock().forget(path);
+        for reader in self.reader().into_iter().flat_map(|reader| [reader, reader.other_kind()]) {
+            self.read_board.lock().remove(reader, path);
+        }
     }
 
     /// Changes the scan of the calling process. The S3 endpoint has none, because it cannot tell programs apart.
@@ -65,7 +98,7 @@ impl ClientInner {
         let info = answer.ok().flatten();
         let is_missing = answer.is_err_and(|error| error.status() == Status::NotFound);
         if is_missing && self.guards_updates() {
-            self.earlier_reads.lock().note_missing(path);
+            self.note_earlier_read(path, Read::now(None, false));
         }
         let sight = sight_of(info.map_or(&[], core::slice::from_ref));
         self.with_scan(|scan, now| match is_missing || info.is_some_and(|info| info.kind == EntryKind::File) {

@@ -57,19 +57,49 @@ impl Default for EarlierReads {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Read {
-    version: Option<FileKey>,
+/// One such answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Read {
+    /// `None` if the name was missing.
+    pub(super) version: Option<FileKey>,
     /// This time and the next are in milliseconds since 1970.
-    opened_ms: u64,
+    pub(super) opened_ms: u64,
     refused_ms: Option<u64>,
     /// Whether a POSIX mount has opened the file for writing too. A lock may then have switched it to a newer version.
     is_for_edit: bool,
 }
 
+impl Read {
+    pub(crate) fn now(version: Option<FileKey>, is_for_edit: bool) -> Self {
+        Self { is_for_edit, ..Self::at(version, wall_ms()) }
+    }
+
+    pub(super) fn at(version: Option<FileKey>, opened_ms: u64) -> Self {
+        Self { version, opened_ms, refused_ms: None, is_for_edit: false }
+    }
+
+    /// Whether the change would lose an update if this answer was outdated.
+    fn matters_for(&self, loss: Loss) -> bool {
+        match (self.version, loss) {
+            (Some(version), Loss::Edited(edited)) => version != edited && !self.is_for_edit,
+            (Some(_), _) => true,
+            (None, Loss::Replaced { modified_ms }) => modified_ms <= self.opened_ms,
+            // A program that waits for a file and then removes it relies on no missing name.
+            (None, _) => false,
+        }
+    }
+
+    /// The question to the master.
+    pub(crate) fn check(&self, path: &str, write_type: WriteType) -> EarlierRead {
+        let Self { version, opened_ms, .. } = *self;
+        let (age_ms, asks_store) = (wall_ms().saturating_sub(opened_ms), write_type != WriteType::AsyncThrough);
+        EarlierRead { path: path.to_owned(), version, opened_ms, age_ms, asks_store }
+    }
+}
+
 /// The keys of a path's records: of the calling process, of its group, and of all.
 fn keys_of(path: &str) -> [u64; 3] {
-    let (id, group) = if let Asker::Process { id, group } = Asker::current() { (id, group) } else { (0, 0) };
+    let (id, group) = if let Asker::Process { id, group, .. } = Asker::current() { (id, group) } else { (0, 0) };
     let of_all = hash_of(path);
     [hash_of((of_all, 0, id)), hash_of((of_all, 1, group)), of_all]
 }
@@ -79,19 +109,14 @@ impl EarlierReads {
         Self { records: LruCache::sparse(RECORDS_MAX), misses: LruCache::sparse(RECORDS_MAX), is_for_mount }
     }
 
-    pub(crate) fn note_content(&mut self, path: &str, version: FileKey, is_for_edit: bool) {
-        let read = Read { version: Some(version), opened_ms: wall_ms(), refused_ms: None, is_for_edit };
-        for key in keys_of(path).into_iter().take(if self.is_for_mount { 3 } else { 1 }) {
-            self.records.put(key, read);
-            self.misses.pop(&key);
-        }
-    }
-
-    pub(crate) fn note_missing(&mut self, path: &str) {
-        let miss = Read { version: None, opened_ms: wall_ms(), refused_ms: None, is_for_edit: false };
-        for key in keys_of(path).into_iter().take(if self.is_for_mount { 2 } else { 1 }) {
-            self.records.pop(&key);
-            self.misses.put(key, miss);
+    pub(crate) fn note(&mut self, path: &str, read: Read) {
+        let (table, other, keys_of_mount) = match read.version {
+            Some(_) => (&mut self.records, &mut self.misses, 3),
+            None => (&mut self.misses, &mut self.records, 2),
+        };
+        for key in keys_of(path).into_iter().take(if self.is_for_mount { keys_of_mount } else { 1 }) {
+            table.put(key, read);
+            other.pop(&key);
         }
     }
 
@@ -100,8 +125,9 @@ impl EarlierReads {
         self.misses.contains(&keys_of(path)[0])
     }
 
-    /// The check that a change of `path` needs, if any.
-    pub(crate) fn check_of(&mut self, path: &str, loss: Loss, write_type: WriteType) -> Option<EarlierRead> {
+    /// The reads that must be checked before a change of `path`. `elsewhere` is the last answer to the calling process from
+    /// the other kind of interface, which counts until the process reads the file here.
+    pub(crate) fn due_for(&mut self, path: &str, loss: Loss, elsewhere: Option<Read>) -> Vec<Read> {
         let ([own, group, shared], now_ms) = (keys_of(path), wall_ms());
         // The kernel looks no further than the first directory that is missing.
         let mut above = path.rmatch_indices('/').map(|(slash, _)| keys_of(&path[..slash])[0]);
@@ -112,19 +138,18 @@ impl EarlierReads {
             self.misses.put(own, Read { refused_ms: None, ..miss });
         }
         let is_due = |read: &&Read| read.refused_ms.is_none_or(|refused_ms| now_ms < refused_ms + REFUSAL_MS);
-        // A program that waits for a file and then removes it relies on no missing name.
-        let was_there = |read: &&Read| matches!(loss, Loss::Replaced { modified_ms } if modified_ms <= read.opened_ms);
+        let matters = |read: &&Read| read.matters_for(loss);
         let read = self.records.peek(&own);
-        let Read { version, opened_ms, .. } = *match loss {
-            Loss::Edited(edited) => read.filter(|read| read.version != Some(edited) && !read.is_for_edit),
+        let here = match loss {
+            // In a POSIX mount, the refused open may be the program's only way to read again.
+            Loss::Edited(_) => read.filter(matters).filter(|read| !self.is_for_mount || is_due(read)),
             _ => {
-                let miss = |key| self.misses.peek(&key).filter(was_there);
-                let others = [miss(own), self.records.peek(&group), miss(group), self.records.peek(&shared)];
-                read.or(others.into_iter().flatten().find(is_due))
+                let others = [self.misses.peek(&own), self.records.peek(&group), self.misses.peek(&group)];
+                read.or(others.into_iter().chain([self.records.peek(&shared)]).flatten().filter(matters).find(is_due))
             }
-        }?;
-        let (age_ms, asks_store) = (now_ms.saturating_sub(opened_ms), write_type != WriteType::AsyncThrough);
-        Some(EarlierRead { path: path.to_owned(), version, opened_ms, age_ms, asks_store })
+        };
+        let is_latest = |other: &&Read| read.is_none_or(|read| read.opened_ms <= other.opened_ms);
+        here.into_iter().chain(elsewhere.as_ref().filter(matters).filter(is_latest)).copied().collect()
     }
 
     pub(crate) fn note_refusal(&mut self, path: &str) {
@@ -151,18 +176,21 @@ mod tests {
     const NEW: FileKey = FileKey([2; 16]);
 
     fn as_process<T>(process: u32, call: impl FnOnce() -> T) -> T {
-        Asker::Process { id: process, group: process % 10 }.run(Box::pin(async { call() })).now_or_never().unwrap()
+        Asker::Process { id: process, group: process % 10, user: 0 }
+            .run(Box::pin(async { call() }))
+            .now_or_never()
+            .unwrap()
     }
 
     fn checked(reads: &mut EarlierReads, process: u32, loss: Loss) -> Option<Option<FileKey>> {
-        as_process(process, || reads.check_of("/f", loss, WriteType::CacheThrough)).map(|check| check.version)
+        as_process(process, || reads.due_for("/f", loss, None)).pop().map(|read| read.version)
     }
 
     #[test]
     fn a_process_is_held_to_its_own_read_for_good_and_to_that_of_another_for_a_while() {
         let mut reads = EarlierReads::new(true);
-        as_process(1, || reads.note_content("/f", OLD, false));
-        as_process(2, || reads.note_content("/f", NEW, false));
+        as_process(1, || reads.note("/f", Read::now(Some(OLD), false)));
+        as_process(2, || reads.note("/f", Read::now(Some(NEW), false)));
         let versions = [1, 2, 3].map(|process| checked(&mut reads, process, Loss::Removed).flatten());
         assert_eq!(versions, [Some(OLD), Some(NEW), Some(NEW)]);
         reads.records.iter_mut().for_each(|(_, read)| read.refused_ms = Some(wall_ms() - REFUSAL_MS));
@@ -172,9 +200,9 @@ mod tests {
     #[test]
     fn a_script_is_held_to_the_answers_of_its_own_commands() {
         let mut reads = EarlierReads::new(true);
-        as_process(11, || reads.note_content("/f", OLD, false));
-        as_process(12, || reads.note_missing("/f"));
-        as_process(13, || reads.note_content("/f", NEW, false));
+        as_process(11, || reads.note("/f", Read::now(Some(OLD), false)));
+        as_process(12, || reads.note("/f", Read::now(None, false)));
+        as_process(13, || reads.note("/f", Read::now(Some(NEW), false)));
         let checks = [21, 22, 24].map(|process| checked(&mut reads, process, Loss::REPLACED));
         assert_eq!(checks, [Some(Some(OLD)), Some(None), Some(Some(NEW))]);
     }
@@ -182,7 +210,7 @@ mod tests {
     #[test]
     fn a_missing_name_is_checked_only_before_a_file_is_replaced_that_may_have_been_there() {
         let mut reads = EarlierReads::new(false);
-        as_process(1, || reads.note_missing("/f"));
+        as_process(1, || reads.note("/f", Read::now(None, false)));
         let losses = [Loss::REPLACED, Loss::Replaced { modified_ms: wall_ms() + 1 }, Loss::Removed];
         assert_eq!(losses.map(|loss| checked(&mut reads, 1, loss)), [Some(None), None, None]);
     }
@@ -190,19 +218,44 @@ mod tests {
     #[test]
     fn an_edit_is_checked_only_after_a_plain_read_of_another_version_by_its_process() {
         let mut reads = EarlierReads::new(true);
-        as_process(2, || reads.note_content("/f", OLD, true));
-        as_process(1, || reads.note_content("/f", OLD, false));
+        as_process(2, || reads.note("/f", Read::now(Some(OLD), true)));
+        as_process(1, || reads.note("/f", Read::now(Some(OLD), false)));
         let edits = [(1, NEW), (1, OLD), (2, NEW), (3, NEW)];
         let checks = edits.map(|(process, edited)| checked(&mut reads, process, Loss::Edited(edited)));
         assert_eq!(checks, [Some(Some(OLD)), None, None, None]);
     }
 
     #[test]
+    fn a_mount_refuses_an_edit_for_a_while_and_a_library_for_good() {
+        let checks = [true, false].map(|is_for_mount| {
+            let mut reads = EarlierReads::new(is_for_mount);
+            as_process(1, || reads.note("/f", Read::now(Some(OLD), false)));
+            [0, REFUSAL_MS].map(|age_ms| {
+                reads.records.iter_mut().for_each(|(_, read)| read.refused_ms = Some(wall_ms() - age_ms));
+                checked(&mut reads, 1, Loss::Edited(NEW)).is_some()
+            })
+        });
+        assert_eq!(checks, [[true, false], [true, true]]);
+    }
+
+    #[test]
+    fn a_read_through_the_other_kind_of_interface_counts_until_the_file_is_read_here() {
+        let (mut reads, elsewhere) = (EarlierReads::new(false), Read::at(Some(OLD), 20));
+        assert_eq!(reads.due_for("/f", Loss::Removed, Some(elsewhere)), [elsewhere]);
+        assert_eq!(reads.due_for("/f", Loss::Edited(OLD), Some(elsewhere)), []);
+        let [earlier, later] = [10, 30].map(|opened_ms| Read::at(Some(NEW), opened_ms));
+        reads.note("/f", earlier);
+        assert_eq!(reads.due_for("/f", Loss::REPLACED, Some(elsewhere)), [earlier, elsewhere]);
+        reads.note("/f", later);
+        assert_eq!(reads.due_for("/f", Loss::REPLACED, Some(elsewhere)), [later]);
+    }
+
+    #[test]
     fn a_miss_does_not_outlast_the_record_of_a_later_read() {
         let mut reads = EarlierReads::new(false);
         as_process(1, || {
-            reads.note_missing("/f");
-            reads.note_content("/f", OLD, false);
+            reads.note("/f", Read::now(None, false));
+            reads.note("/f", Read::now(Some(OLD), false));
         });
         reads.records.clear();
         assert_eq!(checked(&mut reads, 1, Loss::REPLACED), None);
@@ -211,9 +264,8 @@ mod tests {
     #[test]
     fn in_a_mount_a_missing_directory_stands_for_the_files_in_it() {
         let mut reads = EarlierReads::new(true);
-        as_process(1, || reads.note_missing("/d"));
-        let mut check =
-            |process, path| as_process(process, || reads.check_of(path, Loss::REPLACED, WriteType::Through));
+        as_process(1, || reads.note("/d", Read::now(None, false)));
+        let mut check = |process, path| as_process(process, || reads.due_for(path, Loss::REPLACED, None).pop());
         assert_eq!(
             [check(1, "/d/e/f"), check(1, "/dd/f"), check(2, "/d/e/f")].map(|it| it.is_some()),
             [true, false, false]
@@ -224,8 +276,8 @@ mod tests {
     fn many_missing_names_leave_the_record_of_a_read() {
         let mut reads = EarlierReads::new(false);
         as_process(1, || {
-            reads.note_content("/f", OLD, false);
-            (0..=RECORDS_MAX.get()).for_each(|index| reads.note_missing(&index.to_string()));
+            reads.note("/f", Read::now(Some(OLD), false));
+            (0..=RECORDS_MAX.get()).for_each(|index| reads.note(&index.to_string(), Read::now(None, false)));
         });
         assert_eq!(checked(&mut reads, 1, Loss::Removed), Some(Some(OLD)));
     }

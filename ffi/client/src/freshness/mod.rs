@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `scan` | notices that a process scans a tree |
 //! | `earlier_reads` | keeps an outdated read from ending in a lost update |
+//! | `read_board` | tells the POSIX mounts and the libraries of a program about each other's reads |
 
 mod earlier_reads;
+mod read_board;
 mod scan;
 
 use citius_wire::{EntryKind, FileInfo, Freshness, Persistence};
@@ -13,20 +15,22 @@ use core::cell::Cell;
 use core::future::poll_fn;
 use core::hash::{BuildHasher, BuildHasherDefault, Hash};
 use core::pin::Pin;
-pub(crate) use earlier_reads::EarlierReads;
+pub(crate) use earlier_reads::{EarlierReads, Read};
 pub use earlier_reads::{Loss, SharedReads};
+pub(crate) use read_board::{ReadBoard, Reader};
 use scan::Sight;
 pub(crate) use scan::{Scan, Subject};
 use std::collections::HashMap;
 use std::hash::DefaultHasher;
 use std::time::{Duration, Instant, SystemTime};
 
+pub(crate) const SECOND: Duration = Duration::from_millis(Freshness::AGE_MS as u64);
 const AGE_MAX: Duration = Duration::from_millis(Freshness::AGE_MS_MAX as u64);
 /// Stores tell the time of a file in whole seconds.
 const TIME_RESOLUTION_MS: u64 = 1_000;
 /// The master adds the time that a request takes to reach it to the request's age. Without this allowance, the listing with
 /// which a scan has begun would be too old for a slower request of that scan.
-pub(crate) const TRANSIT_MAX: Duration = Duration::from_millis(100);
+const TRANSIT_MAX: Duration = Duration::from_millis(100);
 
 /// On whose behalf calls are made, which decides how old their answers may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +41,8 @@ pub enum Asker {
         id: u32,
         /// Its process group. The commands of a script share one.
         group: u32,
+        /// The id of its user on this host.
+        user: u32,
     },
     /// One piece of work, which must see the store as it was at this time or later. The time is on the clock of
     /// [`Runtime::lease_time`](citius_rpc::Runtime::lease_time).
@@ -44,7 +50,7 @@ pub enum Asker {
 }
 
 thread_local! {
-    static ASKER: Cell<Asker> = const { Cell::new(Asker::Process { id: 0, group: 0 }) };
+    static ASKER: Cell<Asker> = const { Cell::new(Asker::Process { id: 0, group: 0, user: 0 }) };
 }
 
 impl Asker {
@@ -65,6 +71,38 @@ impl Asker {
             let _outer = Restore(ASKER.replace(self));
             Pin::new(&mut calls).poll(context)
         })
+    }
+}
+
+/// The age of an answer, for a cache outside the client. Such a cache cannot tell a scan from a program that polls.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Age {
+    time: Duration,
+    /// Whether the time counts from the request to the store. With a sync interval that a user has set, it counts from the
+    /// master's reply.
+    is_since_store: bool,
+}
+
+impl Age {
+    pub(crate) fn since_store(time: Duration) -> Self {
+        Self { time, is_since_store: true }
+    }
+
+    /// The age when this much more time has passed.
+    #[must_use]
+    pub fn after(self, time: Duration) -> Self {
+        Self { time: self.time + time, ..self }
+    }
+
+    /// The age, if it is so great that the answer may serve only a scan. Other answers can expire on their way.
+    pub fn of_scan(self) -> Option<Duration> {
+        (self.is_since_store && self.time >= SECOND + TRANSIT_MAX).then_some(self.time)
+    }
+
+    /// How much of its second has passed for the process that has asked. A scan's stats and opens of a name are one use, so
+    /// its answers count as new.
+    pub fn spent(self) -> Duration {
+        self.of_scan().map_or(self.time, |_| Duration::ZERO)
     }
 }
 

@@ -10,13 +10,13 @@
 //! Time must not run backward. So a scan begins anew when its process makes a change, or gets an answer that shows one.
 //! A process that only reads then gets no answer from before that change, not even one that is under a second old.
 
-use super::hash_of;
-use citius_wire::{Freshness, is_at_or_below, split};
+use super::{SECOND, hash_of};
+use citius_wire::{is_at_or_below, split};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// A scan ends at a pause of this length, and a second question about a file is a repeat after it.
-const PAUSE: Duration = Duration::from_millis(Freshness::AGE_MS as u64);
+const PAUSE: Duration = SECOND;
 /// This many new names begin a scan or widen its tree, and this many repeats in a second begin another one.
 const NAMES_MIN: usize = 3;
 /// A scan that has used this many names begins anew.

@@ -154,7 +154,7 @@ impl Pages {
                 let leased = self.client.lease_listing(&self.path, (ticket, need), deadline).await?;
                 self.term = leased.map(|(ticket, grant)| Term::new(grant, ticket));
                 self.leased =
-                    leased.filter(|(_, grant)| grant.valid_ms > 0).map(|(ticket, grant)| (ticket, grant, Vec::new()));
+                    leased.filter(|(_, grant)| grant.is_lease()).map(|(ticket, grant)| (ticket, grant, Vec::new()));
             }
             Lookup::Hit(..) | Lookup::Uncacheable => {}
         }

@@ -14,18 +14,17 @@ pub(crate) mod stale_versions;
 pub(crate) mod watches;
 
 use crate::error::Error;
-use crate::freshness::{Need, TRANSIT_MAX};
+use crate::freshness::{Age, Need};
 use crate::metadata::watches::{Lease, Watches};
 use citius_wire::{
-    EntryKind, FileInfo, Freshness, LINK_BYTES_MAX, LeaseGrant, ListPage, NamespacePath, Opened, Persistence,
-    Properties, RECALL_POLL_INTERVAL, RecallPoll, Recalls, SESSION_TERM, SESSION_TIMEOUT, SessionId, Status,
+    EntryKind, FileInfo, LINK_BYTES_MAX, LeaseGrant, ListPage, NamespacePath, Opened, Persistence, Properties,
+    RECALL_POLL_INTERVAL, RecallPoll, Recalls, SESSION_TERM, SESSION_TIMEOUT, SessionId, Status,
 };
 use core::ops::Bound::{Excluded, Unbounded};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const SECOND: Duration = Duration::from_millis(Freshness::AGE_MS as u64);
 /// How long a client waits before it requests a directory lease again after the master has refused one.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// A directory is fetched ahead after this many calls to the master, and one more for each `NAMES_PER_CALL_MAX` names.
@@ -195,11 +194,8 @@ impl Term {
         Self { until: asked_at + Duration::from_millis(grant.valid_ms.into()), fetched }
     }
 
-    /// How much of its second has passed for a cache outside the client, which does not tell a scan from a program that
-    /// polls. An older answer is a scan's, whose stats and opens of that name are one use, unless it has expired on its way.
-    pub(crate) fn age(self, now: Instant) -> Duration {
-        let age = self.fetched.map(|fetched| now - fetched).filter(|age| *age < SECOND + TRANSIT_MAX);
-        age.unwrap_or_default().min(SECOND)
+    pub(crate) fn age(self, now: Instant) -> Age {
+        self.fetched.map_or_default(|fetched| Age::since_store(now - fetched))
     }
 
     fn meets(self, need: Need) -> bool {
@@ -368,7 +364,7 @@ impl MetadataCache {
         };
         let is_persisted = answer.entries().iter().all(|info| info.persistence == Persistence::Persisted);
         let size = answer.entries().len().max(1);
-        if generation != self.generation || grant.valid_ms == 0 || !is_persisted || size >= self.size_max {
+        if generation != self.generation || !grant.is_lease() || !is_persisted || size >= self.size_max {
             return;
         }
         self.enter_session(grant.session, asked_at);
@@ -466,13 +462,13 @@ impl MetadataCache {
         if ticket.generation != self.generation {
             return None;
         }
-        if grant.valid_ms > 0 {
+        if grant.is_lease() {
             self.enter_session(grant.session, ticket.asked_at);
         }
         self.change(path.as_str(), 0, |directory| {
             (directory.listed, directory.unused_lease) = (None, Some((ticket, grant)))
         });
-        (grant.valid_ms > 0).then(|| self.watches.add(path.as_str(), Term::new(grant, ticket), ticket.asked_at))
+        grant.is_lease().then(|| self.watches.add(path.as_str(), Term::new(grant, ticket), ticket.asked_at))
     }
 
     /// Marks the cache as polling for recalls, because an external cache such as the kernel's now holds a lease.

@@ -240,8 +240,10 @@ fn a_grant_that_only_tells_an_age_leaves_the_session_and_caches_nothing() {
     let ticket = rig.ticket("/c/x");
     assert!(rig.cache.watch_directory(&path, ticket, grant).is_none() && rig.hits("/a/x"));
     assert_eq!(rig.cache.take_unused_lease(&path, usual(rig.now)).map(|(_, grant)| grant), Some(grant));
-    let age_after = |ms| Term::new(grant, ticket).age(rig.now + Duration::from_millis(ms)).as_millis();
-    assert_eq!([0, 300, 450, 5_000].map(age_after), [600, 900, 1_000, 0]);
+    let age_after = |ms| Term::new(grant, ticket).age(rig.now + Duration::from_millis(ms));
+    let ages =
+        [0, 450, 5_000].map(age_after).map(|age| (age.spent().as_millis(), age.of_scan().map(|age| age.as_millis())));
+    assert_eq!(ages, [(600, None), (1_050, None), (0, Some(5_600))]);
 }
 
 #[test]

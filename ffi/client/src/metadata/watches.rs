@@ -4,7 +4,8 @@
 //! The client cannot tell whether such a cache is still in use, because cache hits never reach it. So it keeps renewing
 //! its session with the master until the last of these leases has ended.
 
-use crate::metadata::{SECOND, Term};
+use crate::freshness::SECOND;
+use crate::metadata::Term;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::task::Waker;
 use std::collections::HashMap;
@@ -53,7 +54,8 @@ pub(crate) struct Watches {
 
 impl Watches {
     pub(super) fn add(&mut self, directory: &str, term: Term, now: Instant) -> Lease {
-        let until = if term.fetched.is_some() { term.until.min(now + SECOND - term.age(now)) } else { term.until };
+        let until =
+            if term.fetched.is_some() { term.until.min(now + SECOND - term.age(now).spent()) } else { term.until };
         if self.by_directory.len() > self.prune_at {
             self.by_directory.retain(|_, flag| flag.strong_count() > 0);
             self.prune_at = 2 * self.by_directory.len();

@@ -48,8 +48,8 @@ impl AsyncListing {
         self.pages.page.as_slice().is_empty() && !self.pages.is_last()
     }
 
-    /// How old the entries are, as [`AsyncClient::stat_with_age`](crate::AsyncClient::stat_with_age) counts it.
-    pub fn age(&self) -> core::time::Duration {
+    /// How old the entries are.
+    pub fn age(&self) -> crate::Age {
         self.pages.client.age_of(self.pages.term)
     }
 

@@ -153,7 +153,7 @@ impl AsyncClient {
         if !overwrite || self.0.earlier_reads.lock().was_missing(to.as_str()) {
             match self.execute_expecting_done(rename(false), &from).await {
                 Err(taken) if overwrite && taken.status() == citius_wire::Status::AlreadyExists => {}
-                renamed => return renamed.inspect(|()| self.0.earlier_reads.lock().forget(to.as_str())),
+                renamed => return renamed.inspect(|()| self.0.forget_earlier_read(to.as_str())),
             }
         }
         self.check_earlier_read(to.as_str(), Loss::REPLACED, WriteType::CacheThrough).await?;

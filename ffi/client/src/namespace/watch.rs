@@ -2,27 +2,25 @@
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
-use crate::freshness::Subject;
+use crate::freshness::{Age, Subject};
 use crate::metadata::watches::{Lease, Recall};
 use crate::metadata::{Lookup, Query, Term};
 use crate::paths::parse_path;
 use citius_wire::FileInfo;
 use core::task::Poll;
-use core::time::Duration;
 
 impl ClientInner {
-    pub(crate) fn age_of(&self, term: Option<Term>) -> Duration {
-        term.map_or(Duration::ZERO, |term| term.age(self.config.runtime.lease_time()))
+    pub(crate) fn age_of(&self, term: Option<Term>) -> Age {
+        term.map_or_default(|term| term.age(self.config.runtime.lease_time()))
     }
 }
 
 impl AsyncClient {
-    /// The metadata of a path, in which a link describes itself, and how much has passed of the second for which it may be
-    /// cached. That is zero if a user has set a sync interval.
+    /// The metadata of a path, in which a link describes itself, and its age.
     ///
     /// # Errors
     /// `NotFound`, or another status that the master returns.
-    pub async fn stat_with_age(&self, path: &str) -> Result<(FileInfo, Duration), Error> {
+    pub async fn stat_with_age(&self, path: &str) -> Result<(FileInfo, Age), Error> {
         let (info, term) = self.0.stat_with_term(&parse_path(path)?).await?;
         Ok((info, self.0.age_of(term)))
     }

@@ -3,7 +3,7 @@
 
 use crate::client::AsyncClient;
 use crate::error::Error;
-use crate::freshness::Loss;
+use crate::freshness::{Loss, Read};
 use crate::paths::parse_path;
 use crate::read::file::AsyncFile;
 use citius_rpc::boxed;
@@ -15,7 +15,7 @@ impl AsyncFile {
     pub fn note_read(&self, is_for_edit: bool) {
         let (client, version) = (&self.0.client, self.0.current());
         if version.may_be_outdated && version.info.persistence == Persistence::Persisted && client.guards_updates() {
-            client.earlier_reads.lock().note_content(version.path.as_str(), version.key(), is_for_edit);
+            client.note_earlier_read(version.path.as_str(), Read::now(Some(version.key()), is_for_edit));
         }
     }
 
@@ -39,16 +39,20 @@ impl AsyncClient {
     #[boxed]
     pub async fn check_earlier_read(&self, path: &str, loss: Loss, write_type: WriteType) -> Result<(), Error> {
         let (client, path) = (&self.0, parse_path(path)?);
-        let Some(check) = client.earlier_reads.lock().check_of(path.as_str(), loss, write_type) else { return Ok(()) };
-        let checked = client.execute(Operation::CheckRead(Box::new(check)), client.deadline()).await;
-        match checked.as_ref().map_err(Error::status) {
-            Ok(_) => client.earlier_reads.lock().forget(path.as_str()),
-            Err(Status::Conflict) => {
-                client.earlier_reads.lock().note_refusal(path.as_str());
-                client.metadata.lock().forget(&path);
+        let reads = client.reads_to_check(path.as_str(), loss);
+        for read in &reads {
+            let check = Operation::CheckRead(Box::new(read.check(path.as_str(), write_type)));
+            if let Err(error) = client.execute(check, client.deadline()).await {
+                if error.status() == Status::Conflict {
+                    client.earlier_reads.lock().note_refusal(path.as_str());
+                    client.metadata.lock().forget(&path);
+                }
+                return Err(error.with_path(&path));
             }
-            Err(_) => {}
         }
-        checked.map(drop).map_err(|error| error.with_path(&path))
+        if !reads.is_empty() {
+            client.forget_earlier_read(path.as_str());
+        }
+        Ok(())
     }
 }

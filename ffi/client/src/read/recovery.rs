@@ -99,7 +99,7 @@ impl FileState {
         let next = Version::open(&self.client, &version.path, retry.deadline()).await;
         if !is_pinned {
             // The program gets this answer in place of that to its open, and the store has just given it.
-            self.client.earlier_reads.lock().forget(version.path.as_str());
+            self.client.forget_earlier_read(version.path.as_str());
             self.client.note_info(version.path.as_str(), next.as_ref().map(|next| Some(&next.info)));
         }
         let mut next = match next {

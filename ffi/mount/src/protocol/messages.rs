@@ -153,6 +153,11 @@ impl Timeouts {
         timeout.saturating_sub(entry.age).max(entry.leased_for)
     }
 
+    /// Without the name, each process that uses the path asks the mount, and gets an answer that is fresh enough for it.
+    fn of_name(self, entry: &Entry) -> Duration {
+        entry.age_for_others.map_or(Self::rest(self.names, entry), |age| self.names.saturating_sub(age))
+    }
+
     fn of_attributes(self, entry: &Entry) -> Duration {
         if entry.is_cacheable { Self::rest(self.attributes, entry) } else { Duration::ZERO }
     }
@@ -199,7 +204,7 @@ impl Reply {
     /// Appends a `fuse_entry_out`. The kernel may cache it until the timeouts in `valid` or the entry's lease expire,
     /// whichever is later. The attributes get a timeout of zero unless the entry is cacheable.
     pub(crate) fn entry(self, entry: &Entry, valid: Timeouts) -> Self {
-        let both = [Timeouts::rest(valid.names, entry), valid.of_attributes(entry)];
+        let both = [valid.of_name(entry), valid.of_attributes(entry)];
         let reply = self.u64s(&[entry.node.0, 0]).u64s(&both.map(|time| time.as_secs()));
         reply.u32s(&both.map(|time| time.subsec_nanos())).stat(entry)
     }

@@ -510,7 +510,8 @@ impl Server {
         };
         let executed = core::pin::pin!(self.execute(&request, &passed_on));
         let pid = self.processes.of(request.thread);
-        let executed = Asker::Process { id: pid, group: super::processes::group_of(pid) }.run(executed);
+        let asker = Asker::Process { id: pid, group: super::processes::group_of(pid), user: request.uid };
+        let executed = asker.run(executed);
         let mut call = measure(&System, AssertUnwindSafe(executed).catch_unwind()).map(|(result, spent)| {
             self.meter.time_request(request.opcode.kind(), spent.total);
             self.profiler.count(&request, pid, spent);

@@ -4,7 +4,7 @@ use crate::error::Result;
 use crate::tree::call::NewNode;
 use crate::tree::config::{Accounts, Config};
 use crate::tree::id::{NodeId, Stamp};
-use citius_client::{Attributes, EntryKind, FileInfo, Time};
+use citius_client::{Age, Attributes, EntryKind, FileInfo, Time};
 use citius_wire::{LINK_BYTES_MAX, SETGID, SYMLINK_MODE};
 use core::time::Duration;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -157,12 +157,18 @@ pub(crate) fn now_ns() -> u64 {
 #[derive(Clone, Copy)]
 pub(crate) struct Sighting {
     pub(crate) asked_at: Stamp,
-    pub(crate) age: Duration,
+    pub(crate) age: Age,
 }
 
 impl Sighting {
     pub(crate) fn new(asked_at: Stamp) -> Self {
-        Self { asked_at, age: Duration::ZERO }
+        Self { asked_at, age: Age::default() }
+    }
+
+    /// Gives an entry the age of this answer. The kernel needs a directory for each path below it, so it keeps those of a scan.
+    pub(crate) fn date(self, entry: Entry) -> Entry {
+        let age_for_others = self.age.of_scan().filter(|_| entry.metadata.kind() != FileType::Directory);
+        Entry { age: self.age.spent(), age_for_others, ..entry }
     }
 }
 
@@ -187,4 +193,6 @@ pub struct Entry {
     pub leased_for: Duration,
     /// How much of the attribute timeout has passed since the under-store had this metadata.
     pub age: Duration,
+    /// The true age of a file's metadata, if that is fresh enough only for the scan that has asked.
+    pub age_for_others: Option<Duration>,
 }

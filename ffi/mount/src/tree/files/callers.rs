@@ -155,7 +155,7 @@ impl Vfs {
 
     /// Updates a node with metadata from the master, and records that the caller may see it.
     pub(crate) fn observe(&self, node: &mut Node, info: &FileInfo, metadata: Metadata, seen: Sighting) {
-        let (now, Sighting { asked_at, age }) = (self.now(), seen);
+        let (now, asked_at, age) = (self.now(), seen.asked_at, seen.age.spent());
         let permissions = |metadata: Metadata| (metadata.mode, metadata.uid, metadata.gid, metadata.has_acl);
         let is_overtaken = node.changed_at > asked_at && permissions(metadata) != permissions(node.record.metadata);
         node.observe(info, metadata);

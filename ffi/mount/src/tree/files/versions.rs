@@ -159,14 +159,14 @@ impl Vfs {
         let (found, seen) = self.look_at(path, asked_at).await?;
         let version = self.nodes.lock().get(id)?.record.version;
         let Some(info) = found.filter(|info| version.is_some_and(|version| version.key == info.version)) else {
-            return Ok((self.edit(id).await?.revalidate(Occasion::Stat).await?, seen.age));
+            return Ok((self.edit(id).await?.revalidate(Occasion::Stat).await?, seen.age.spent()));
         };
         let metadata = Metadata::of(&info, &self.config);
         self.nodes.lock().update(id, |node| {
             if node.changed_at <= asked_at {
                 self.observe(node, &info, metadata, seen);
             }
-            (Standing::Current, seen.age)
+            (Standing::Current, seen.age.spent())
         })
     }
 }

@@ -62,13 +62,10 @@ impl Vfs {
             && !flags.is_appender()
             && let Some(published) = file.opened()?.published().await?
         {
-            let checked = match self.last_path(id).filter(|_| flags.can_write) {
-                Some(path) => self.check_loss(&path, Loss::Edited(published.info().version)).await,
-                None => Ok(()),
-            };
-            // After a refusal too, because the next such open may be the program's way to read again.
+            if let Some(path) = self.last_path(id).filter(|_| flags.can_write) {
+                self.check_loss(&path, Loss::Edited(published.info().version)).await?;
+            }
             published.note_read(flags.can_write);
-            checked?;
         }
         file.choose_backing(flags).await?;
         let is_direct = flags.is_direct || !flags.may_change() && !flags.executes && file.is_read_once().await?;

@@ -85,7 +85,7 @@ impl Vfs {
                 _ if is_newer_here => return count_lookup(&mut nodes, id),
                 Some((info, metadata)) => {
                     nodes.update(id, |node| self.observe(node, info, metadata, seen))?;
-                    return Ok(Entry { age: seen.age, ..count_lookup(&mut nodes, id)? });
+                    return Ok(seen.date(count_lookup(&mut nodes, id)?));
                 }
                 None if info.is_none() => nodes.note_missing(id),
                 None => nodes.relocate(id, None),
@@ -95,7 +95,7 @@ impl Vfs {
         // A lease usually follows, and saying so now saves the node once less.
         let id = nodes.insert(parent, name, Record { metadata, was_leased: self.uses_leases(), ..Record::default() });
         nodes.update(id, |node| self.observe(node, info, metadata, seen))?;
-        Ok(Entry { age: seen.age, ..nodes.get(id)?.entry() })
+        Ok(seen.date(nodes.get(id)?.entry()))
     }
 
     /// Returns the uid whose permissions the open file uses, or `None` if the file is not open. An `fstat` runs as this
@@ -150,7 +150,7 @@ impl Vfs {
                 None if node.record.handles == 0 => return Err(Errno::STALE),
                 None => {}
             }
-            Ok(Entry { age: seen.age, ..node.entry() })
+            Ok(seen.date(node.entry()))
         })??;
         Ok(self.with_lease_of(&path, entry, found.map(|(_, info)| info), asked_at))
     }

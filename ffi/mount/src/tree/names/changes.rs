@@ -37,6 +37,16 @@ struct MovedFile {
     is_current: bool,
 }
 
+/// What a rename may do to its target.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    MustBeFree,
+    /// This mount has seen an entry there, which the rename replaces.
+    Seen,
+    /// The name seemed to be free. If it is not, the rename replaces the entry only after a check of that answer.
+    Unseen,
+}
+
 impl Vfs {
     /// Creates a directory.
     pub async fn mkdir(&self, new: NewNode<'_>, call: Call) -> Result<Entry> {
@@ -229,19 +239,23 @@ impl Vfs {
             self.check_earlier_read(path, replaced).await?;
         }
         self.begin_change(&[&old, &new]).await?;
-        self.rename_locked([from, to], [&old, &new], overwrite.then_some(replaced.is_some()), call).await?;
+        let target = match replaced {
+            _ if !overwrite => Target::MustBeFree,
+            Some(_) => Target::Seen,
+            None => Target::Unseen,
+        };
+        self.rename_locked([from, to], [&old, &new], target, call).await?;
         drop(guard);
         let is_directory =
             self.nodes.lock().child(to.0, to.1).is_some_and(|node| node.record.metadata.kind() == FileType::Directory);
         if is_directory { self.upload_renamed([&old, &new]).await } else { Ok(()) }
     }
 
-    /// `replaces` is `None` if the target must be free, and otherwise says whether this mount has seen a file there.
     async fn rename_locked(
         &self,
         [from, to]: [Name<'_>; 2],
         [old, new]: [&str; 2],
-        replaces: Option<bool>,
+        target: Target,
         call: Call,
     ) -> Result<()> {
         let source = self.nodes.lock().child(from.0, from.1).map(|node| node.entry());
@@ -254,7 +268,7 @@ impl Vfs {
         let moved = self.prepare_move([old, new], &change).await?;
         let victim = self.prepare_removal(to, new, &change).await?;
         let is_directory = source.metadata.kind() == FileType::Directory;
-        self.rename_in_cluster(&change, [old, new], is_directory, replaces).await?;
+        self.rename_in_cluster(&change, [old, new], is_directory, target).await?;
         self.finish_removal(to, victim).await?;
         self.follow_move(moved).await;
         self.move_node(source.node, [from, to], call)
@@ -338,7 +352,7 @@ impl Vfs {
         change: &NameChange<'_>,
         [old, new]: [&str; 2],
         is_directory: bool,
-        replaces: Option<bool>,
+        target: Target,
     ) -> Result<()> {
         // A file that keeps a temporary name stays held back.
         let is_held_back = self.is_temporary(new) && self.client().can_hold_back(new).await?;
@@ -347,8 +361,8 @@ impl Vfs {
             change.execute_as(step, PathChange::Rename { from: old, to: new, overwrite }, old, write_type)
         };
         if !change.has_reached(1) {
-            let refusal = match rename(0, replaces == Some(true)).await {
-                Err(error) if error.status() == Status::AlreadyExists && replaces.is_some() => error,
+            let refusal = match rename(0, target == Target::Seen).await {
+                Err(error) if error.status() == Status::AlreadyExists && target != Target::MustBeFree => error,
                 renamed => return Ok(renamed?),
             };
             if !is_directory {

@@ -124,10 +124,8 @@ impl Vfs {
         self.nodes.lock().sweep();
         let is_unchanged = self.nodes.lock().get(id)?.changed_at <= listing.asked_at;
         let is_fresh = is_unchanged && (leased.is_some() || self.age(listing.received) < LISTING_AGE_MAX);
-        // The stats that follow a long listing are a scan, and would outlast the rest of its second.
-        let is_scan = listing.by_offset.len() >= HEAD_ENTRIES_MIN;
-        let age = if is_scan { Duration::ZERO } else { listing.age + self.age(listing.received) };
-        let seen = Sighting { asked_at: listing.asked_at, age };
+        let seen = Sighting { asked_at: listing.asked_at, age: listing.age.after(self.age(listing.received)) };
+        let keeps_files = seen.age.of_scan().is_none_or(|age| age < self.config.attribute_timeout);
         let enter = |info: &FileInfo| {
             let entry = self.enter(id, &info.path, Some(info), seen).ok()?;
             Some(leased.as_ref().map_or(entry, |leased| self.with_lease(entry, info, &leased.lease, listing.asked_at)))
@@ -138,7 +136,7 @@ impl Vfs {
             }
             Listed::Published(info) => fits(&info.path).then(|| {
                 let known = self.nodes.lock().child(id, &info.path).map(|node| (node.record.id, node.record.handles));
-                let is_wanted = listing.describes_files || info.kind == EntryKind::Directory;
+                let is_wanted = listing.describes_files && keeps_files || info.kind == EntryKind::Directory;
                 let is_usable = is_wanted && is_fresh && known.is_none_or(|(_, handles)| handles == 0);
                 let found = is_usable.then(|| enter(info)).flatten();
                 let node = found

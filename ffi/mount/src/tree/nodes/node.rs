@@ -174,6 +174,7 @@ impl Node {
             is_cacheable: !is_private && !self.moved_appends.has_stale_readers() && linked.is_none(),
             leased_for: Duration::ZERO,
             age: Duration::ZERO,
+            age_for_others: None,
         }
     }
 

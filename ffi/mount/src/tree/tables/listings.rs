@@ -2,12 +2,12 @@
 
 use crate::tree::id::{NodeId, Stamp};
 use crate::tree::metadata::now_ns;
-use citius_client::{AsyncListing, FileInfo, Lease};
+use citius_client::{Age, AsyncListing, FileInfo, Lease};
 use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// Flag bits in `readdir` offsets. A large directory is split into a head, which is returned early, and a tail.
 /// `IN_SPLIT` is set in all offsets of such a directory, and `IN_TAIL` in those of the tail.
@@ -72,7 +72,7 @@ pub(crate) struct Listing {
     pub(crate) asked_at: Stamp,
     pub(crate) received: Instant,
     /// How old the entries were then.
-    pub(crate) age: Duration,
+    pub(crate) age: Age,
     pub(crate) is_split: bool,
     /// See [`Listings::describes_files`].
     pub(crate) describes_files: bool,
