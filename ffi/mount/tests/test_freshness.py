@@ -95,16 +95,16 @@ def test_the_kernel_shows_no_old_answer_of_a_scan_to_another_process(here, put, 
     assert subprocess.check_output(["stat", "--format=%s", here / "d/last/file"]) == b"6\n"
 
 
-@pytest.mark.parametrize("old", [b"old", None])
+@pytest.mark.parametrize(("old", "again"), [(b"old", "folder"), (b"old", "library"), (None, "folder")])
 @pytest.mark.parametrize("reader", ["folder", "library"])
 def test_an_outdated_read_through_one_interface_guards_a_write_through_the_other(
-    cluster, here, put, stored, directory, reader, old
+    cluster, here, put, stored, directory, reader, old, again
 ):
     client = citius.connect()
 
-    def read():
+    def read(way=reader):
         with contextlib.suppress(FileNotFoundError):
-            with open(here / "list", "rb") if reader == "folder" else client.open(f"{directory}/list", "rb") as file:
+            with open(here / "list", "rb") if way == "folder" else client.open(f"{directory}/list", "rb") as file:
                 return file.read()
 
     def write():
@@ -122,7 +122,7 @@ def test_an_outdated_read_through_one_interface_guards_a_write_through_the_other
     wait_until(lambda: subprocess.run(["cat", here / "list"], capture_output=True, check=False).stdout == b"theirs")
     with pytest.raises(OSError, check=lambda error: error.errno in (errno.EBUSY, errno.ESTALE)):
         write()
-    assert (stored() / "list").read_bytes() == read() == b"theirs"
+    assert (stored() / "list").read_bytes() == read(again) == b"theirs"
     write()
     assert (stored() / "list").read_bytes() == b"mine"
 

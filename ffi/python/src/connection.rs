@@ -20,10 +20,14 @@ pub(crate) struct Connection {
 /// Lets all clients of a cluster in this process share their earlier reads. fsspec makes a client for each thread and each set
 /// of options, so a program may read and write through different ones without knowing it.
 fn with_reads_of_process(_: Python<'_>, endpoint: &Endpoint, config: &Config) -> Config {
-    /// Locked as [`Connection::client`] is. A forked process has its own values, whose locks are free.
-    static READS: Mutex<BTreeMap<(u32, String), SharedReads>> = Mutex::new(BTreeMap::new());
-    let reads = READS.lock().entry((std::process::id(), endpoint.master.clone())).or_default().clone();
-    Config { shared_reads: Some(reads), ..config.clone() }
+    /// Locked as [`Connection::client`] is. Each value has the id of the process that has used it last.
+    static READS: Mutex<BTreeMap<String, (u32, SharedReads)>> = Mutex::new(BTreeMap::new());
+    let mut all = READS.lock();
+    let (process, reads) = all.entry(endpoint.master.clone()).or_default();
+    if *process != std::process::id() {
+        (*process, *reads) = (std::process::id(), reads.after_fork());
+    }
+    Config { shared_reads: Some(reads.clone()), ..config.clone() }
 }
 
 impl Connection {

@@ -2,9 +2,10 @@
 
 import contextlib
 import errno
+import multiprocessing
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 
 import citius
@@ -15,9 +16,15 @@ sys.path.append(str(Path(__file__).resolve().parents[3] / "perf/python"))
 import costs
 
 
-def test_another_thread_cannot_replace_what_was_read_in_an_outdated_version(tmp_path):
+def replace_list(address, token):
+    fsspec.filesystem("citius", address=address, token=token).pipe_file("/lake/list", b"mine")
+
+
+@pytest.mark.parametrize("forks", [False, True])
+def test_another_thread_or_a_child_cannot_replace_what_was_read_in_an_outdated_version(tmp_path, forks):
     """fsspec gives each thread a client of its own."""
-    with costs.lake(tmp_path) as lake, ThreadPoolExecutor(1) as thread:
+    other = ProcessPoolExecutor(1, multiprocessing.get_context("fork")) if forks else ThreadPoolExecutor(1)
+    with costs.lake(tmp_path) as lake, other:
         address, token = [(lake.cluster.home / name).read_text().strip() for name in ("endpoint", "token")]
 
         def files():
@@ -28,12 +35,13 @@ def test_another_thread_cannot_replace_what_was_read_in_an_outdated_version(tmp_
             lake.cluster.run("cp", "--force", f"file:{tmp_path}/list", "/other/list")
 
         lake.cluster.mount("/other", lake.direct)
+        lake.cluster.run("mount", "set", "/lake", "--sync-interval=1h")
         put_as_another_program("old")
         assert files().cat_file("/lake/list") == b"old"
         put_as_another_program("theirs")
         assert files().cat_file("/lake/list") == b"old"
         with pytest.raises(OSError, check=lambda error: error.errno == errno.ESTALE):
-            thread.submit(lambda: files().pipe_file("/lake/list", b"mine")).result()
+            other.submit(replace_list, address, token).result()
         assert files().cat_file("/other/list") == b"theirs"
 
 

@@ -3,7 +3,7 @@
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::freshness::{Asker, Loss, Need, Read, Reader, Scan, Subject, sight_of};
-use citius_wire::{EntryKind, FileInfo, Freshness, Operation, Outcome, Status};
+use citius_wire::{EarlierRead, EntryKind, FileInfo, Freshness, Operation, Outcome, Status, WriteType};
 use std::time::Instant;
 
 impl ClientInner {
@@ -36,11 +36,13 @@ impl ClientInner {
         }
     }
 
-    /// The earlier reads on which a change of `path` may rest: one through this interface, and one through the other kind.
-    pub(crate) fn reads_to_check(&self, path: &str, loss: Loss) -> Vec<Read> {
+    /// The check of the last read on which a change of `path` may rest, through either kind of interface.
+    pub(crate) fn check_of(&self, path: &str, loss: Loss, write_type: WriteType) -> Option<EarlierRead> {
         let reader = self.reader().filter(|_| self.guards_updates());
         let elsewhere = reader.and_then(|reader| self.read_board.lock().find(reader.other_kind(), path));
-        self.earlier_reads.lock().due_for(path, loss, elsewhere)
+        let mut reads = self.earlier_reads.lock();
+        elsewhere.into_iter().for_each(|read| reads.adopt(path, read));
+        reads.check_of(path, loss, write_type)
     }
 
     pub(crate) fn forget_earlier_read(&self, path: &str) {

@@ -42,6 +42,15 @@ impl Loss {
 #[derive(Clone, Debug, Default)]
 pub struct SharedReads(pub(crate) Arc<Mutex<EarlierReads>>);
 
+impl SharedReads {
+    /// The reads for a process that has just been forked, which holds the content that its parent has read. They are new if
+    /// another thread was using them at the fork.
+    #[must_use]
+    pub fn after_fork(&self) -> Self {
+        if self.0.is_locked() { Self::default() } else { self.clone() }
+    }
+}
+
 /// The records, by the hash of a path and a process.
 #[derive(Debug)]
 pub(crate) struct EarlierReads {
@@ -88,13 +97,6 @@ impl Read {
             (None, _) => false,
         }
     }
-
-    /// The question to the master.
-    pub(crate) fn check(&self, path: &str, write_type: WriteType) -> EarlierRead {
-        let Self { version, opened_ms, .. } = *self;
-        let (age_ms, asks_store) = (wall_ms().saturating_sub(opened_ms), write_type != WriteType::AsyncThrough);
-        EarlierRead { path: path.to_owned(), version, opened_ms, age_ms, asks_store }
-    }
 }
 
 /// The keys of a path's records: of the calling process, of its group, and of all.
@@ -110,14 +112,25 @@ impl EarlierReads {
     }
 
     pub(crate) fn note(&mut self, path: &str, read: Read) {
-        let (table, other, keys_of_mount) = match read.version {
-            Some(_) => (&mut self.records, &mut self.misses, 3),
-            None => (&mut self.misses, &mut self.records, 2),
-        };
-        for key in keys_of(path).into_iter().take(if self.is_for_mount { keys_of_mount } else { 1 }) {
-            table.put(key, read);
-            other.pop(&key);
+        let count = if self.is_for_mount { 2 + usize::from(read.version.is_some()) } else { 1 };
+        keys_of(path).into_iter().take(count).for_each(|key| self.put(key, read));
+    }
+
+    /// Takes over an answer that the calling process has got from the other kind of interface, unless it has a later one.
+    pub(crate) fn adopt(&mut self, path: &str, read: Read) {
+        let [own, ..] = keys_of(path);
+        if self.records.peek(&own).or(self.misses.peek(&own)).is_none_or(|known| known.opened_ms < read.opened_ms) {
+            self.put(own, read);
         }
+    }
+
+    fn put(&mut self, key: u64, read: Read) {
+        let (table, other) = match read.version {
+            Some(_) => (&mut self.records, &mut self.misses),
+            None => (&mut self.misses, &mut self.records),
+        };
+        table.put(key, read);
+        other.pop(&key);
     }
 
     /// Whether the last answer to the calling process was that `path` is missing.
@@ -125,9 +138,8 @@ impl EarlierReads {
         self.misses.contains(&keys_of(path)[0])
     }
 
-    /// The reads that must be checked before a change of `path`. `elsewhere` is the last answer to the calling process from
-    /// the other kind of interface, which counts until the process reads the file here.
-    pub(crate) fn due_for(&mut self, path: &str, loss: Loss, elsewhere: Option<Read>) -> Vec<Read> {
+    /// The check that a change of `path` needs, if any.
+    pub(crate) fn check_of(&mut self, path: &str, loss: Loss, write_type: WriteType) -> Option<EarlierRead> {
         let ([own, group, shared], now_ms) = (keys_of(path), wall_ms());
         // The kernel looks no further than the first directory that is missing.
         let mut above = path.rmatch_indices('/').map(|(slash, _)| keys_of(&path[..slash])[0]);
@@ -140,16 +152,16 @@ impl EarlierReads {
         let is_due = |read: &&Read| read.refused_ms.is_none_or(|refused_ms| now_ms < refused_ms + REFUSAL_MS);
         let matters = |read: &&Read| read.matters_for(loss);
         let read = self.records.peek(&own);
-        let here = match loss {
+        let Read { version, opened_ms, .. } = *match loss {
             // In a POSIX mount, the refused open may be the program's only way to read again.
             Loss::Edited(_) => read.filter(matters).filter(|read| !self.is_for_mount || is_due(read)),
             _ => {
                 let others = [self.misses.peek(&own), self.records.peek(&group), self.misses.peek(&group)];
                 read.or(others.into_iter().chain([self.records.peek(&shared)]).flatten().filter(matters).find(is_due))
             }
-        };
-        let is_latest = |other: &&Read| read.is_none_or(|read| read.opened_ms <= other.opened_ms);
-        here.into_iter().chain(elsewhere.as_ref().filter(matters).filter(is_latest)).copied().collect()
+        }?;
+        let (age_ms, asks_store) = (now_ms.saturating_sub(opened_ms), write_type != WriteType::AsyncThrough);
+        Some(EarlierRead { path: path.to_owned(), version, opened_ms, age_ms, asks_store })
     }
 
     pub(crate) fn note_refusal(&mut self, path: &str) {
@@ -183,7 +195,7 @@ mod tests {
     }
 
     fn checked(reads: &mut EarlierReads, process: u32, loss: Loss) -> Option<Option<FileKey>> {
-        as_process(process, || reads.due_for("/f", loss, None)).pop().map(|read| read.version)
+        as_process(process, || reads.check_of("/f", loss, WriteType::CacheThrough)).map(|check| check.version)
     }
 
     #[test]
@@ -239,15 +251,14 @@ mod tests {
     }
 
     #[test]
-    fn a_read_through_the_other_kind_of_interface_counts_until_the_file_is_read_here() {
-        let (mut reads, elsewhere) = (EarlierReads::new(false), Read::at(Some(OLD), 20));
-        assert_eq!(reads.due_for("/f", Loss::Removed, Some(elsewhere)), [elsewhere]);
-        assert_eq!(reads.due_for("/f", Loss::Edited(OLD), Some(elsewhere)), []);
-        let [earlier, later] = [10, 30].map(|opened_ms| Read::at(Some(NEW), opened_ms));
-        reads.note("/f", earlier);
-        assert_eq!(reads.due_for("/f", Loss::REPLACED, Some(elsewhere)), [earlier, elsewhere]);
-        reads.note("/f", later);
-        assert_eq!(reads.due_for("/f", Loss::REPLACED, Some(elsewhere)), [later]);
+    fn the_later_of_the_reads_through_the_two_kinds_of_interface_counts() {
+        let mut reads = EarlierReads::new(true);
+        as_process(1, || reads.note("/f", Read::at(Some(OLD), 20)));
+        let checks = [10, 30].map(|opened_ms| {
+            as_process(1, || reads.adopt("/f", Read::at(Some(NEW), opened_ms)));
+            [1, 2].map(|process| checked(&mut reads, process, Loss::Removed).flatten())
+        });
+        assert_eq!(checks, [[Some(OLD), Some(OLD)], [Some(NEW), Some(OLD)]]);
     }
 
     #[test]
@@ -265,7 +276,8 @@ mod tests {
     fn in_a_mount_a_missing_directory_stands_for_the_files_in_it() {
         let mut reads = EarlierReads::new(true);
         as_process(1, || reads.note("/d", Read::now(None, false)));
-        let mut check = |process, path| as_process(process, || reads.due_for(path, Loss::REPLACED, None).pop());
+        let mut check =
+            |process, path| as_process(process, || reads.check_of(path, Loss::REPLACED, WriteType::Through));
         assert_eq!(
             [check(1, "/d/e/f"), check(1, "/dd/f"), check(2, "/d/e/f")].map(|it| it.is_some()),
             [true, false, false]

@@ -39,20 +39,16 @@ impl AsyncClient {
     #[boxed]
     pub async fn check_earlier_read(&self, path: &str, loss: Loss, write_type: WriteType) -> Result<(), Error> {
         let (client, path) = (&self.0, parse_path(path)?);
-        let reads = client.reads_to_check(path.as_str(), loss);
-        for read in &reads {
-            let check = Operation::CheckRead(Box::new(read.check(path.as_str(), write_type)));
-            if let Err(error) = client.execute(check, client.deadline()).await {
-                if error.status() == Status::Conflict {
-                    client.earlier_reads.lock().note_refusal(path.as_str());
-                    client.metadata.lock().forget(&path);
-                }
-                return Err(error.with_path(&path));
+        let Some(check) = client.check_of(path.as_str(), loss, write_type) else { return Ok(()) };
+        let checked = client.execute(Operation::CheckRead(Box::new(check)), client.deadline()).await;
+        match checked.as_ref().map_err(Error::status) {
+            Ok(_) => client.forget_earlier_read(path.as_str()),
+            Err(Status::Conflict) => {
+                client.earlier_reads.lock().note_refusal(path.as_str());
+                client.metadata.lock().forget(&path);
             }
+            Err(_) => {}
         }
-        if !reads.is_empty() {
-            client.forget_earlier_read(path.as_str());
-        }
-        Ok(())
+        checked.map(drop).map_err(|error| error.with_path(&path))
     }
 }
