@@ -27,24 +27,10 @@ pub(crate) struct NewName<'a> {
     pub(crate) mounted: &'a Arc<Mounted>,
     pub(crate) path: &'a NamespacePath,
     pub(crate) kind: EntryKind,
-    pub(crate) parents: Parents,
+    /// Whether missing parents are created along with the name. Otherwise they must exist.
+    pub(crate) makes_parents: bool,
     /// The attributes that the caller has requested for the new name.
     pub(crate) attributes: Option<&'a Attributes>,
-}
-
-/// Whether the parent directories of a new path are known to exist, are required to exist, or are created.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Parents {
-    Exist,
-    Required,
-    /// Missing parents are created along with the name.
-    Created,
-}
-
-impl Parents {
-    pub(crate) const fn of(are_created: bool) -> Self {
-        if are_created { Self::Created } else { Self::Required }
-    }
 }
 
 /// The permissions to log for a new path. No owner is recorded for a superuser's files, so they show the owner of their
@@ -63,10 +49,7 @@ impl Access {
         new: NewName<'_>,
         batch_cache: &BatchCache,
     ) -> Result<(), Failure> {
-        if user.is_superuser()
-            && new.parents == Parents::Created
-            && self.leader.state(|state| state.users().has_added())
-        {
+        if user.is_superuser() && new.makes_parents && self.leader.state(|state| state.users().has_added()) {
             Box::pin(self.clear_vanished_parents(new, batch_cache)).await?;
         }
         if self.needs_claim(user, new.path) { Box::pin(self.log_claims(user, new, batch_cache)).await } else { Ok(()) }
@@ -105,16 +88,11 @@ impl Access {
     }
 
     async fn log_claims(&self, user: &User, new: NewName<'_>, batch_cache: &BatchCache) -> Result<(), Failure> {
-        let NewName { mounted, path, kind, parents, attributes } = new;
+        let NewName { mounted, path, kind, makes_parents, attributes } = new;
         let mut names = vec![path.clone()];
         let mut top = path.clone();
-        while parents != Parents::Exist
-            && let Err(failure) = self.resolver.check_parent(&top, None, batch_cache).await
-        {
-            top = top
-                .parent()
-                .filter(|_| parents == Parents::Created && failure.status == Status::NotFound)
-                .ok_or(failure)?;
+        while let Err(failure) = self.resolver.check_parent(&top, None, batch_cache).await {
+            top = top.parent().filter(|_| makes_parents && failure.status == Status::NotFound).ok_or(failure)?;
             names.push(top.clone());
         }
         let directory = top.parent().unwrap_or_else(NamespacePath::root);

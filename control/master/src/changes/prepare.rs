@@ -13,7 +13,7 @@ use super::default_root::Creation;
 use super::implied::bucket_of_keys;
 use super::on_files::makes_real_links;
 use super::replaced_versions::check_replaceable;
-use crate::access::names::{NewName, Parents};
+use crate::access::names::NewName;
 use crate::callers::{Links, Principal};
 use crate::failure;
 use crate::namespace::batch_cache::{BatchCache, Directory};
@@ -79,13 +79,8 @@ impl Intents {
         if is_new {
             let new = if parents { Creation::Other } else { Creation::PlainDirectory };
             self.check_meant_for_root(principal, &resolved.mounted, path, new).await?;
-            let new = NewName {
-                mounted: &resolved.mounted,
-                path,
-                kind: EntryKind::Directory,
-                parents: Parents::of(makes_parents),
-                attributes,
-            };
+            let new =
+                NewName { mounted: &resolved.mounted, path, kind: EntryKind::Directory, makes_parents, attributes };
             self.access.claim_name(user, new, batch_cache).await?;
             self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
             if principal.is_s3_endpoint() {
@@ -342,24 +337,22 @@ impl Intents {
         parents: Option<AgeLimit>,
         batch_cache: &BatchCache,
     ) -> Result<Vec<NamespacePath>, Failure> {
-        let missing = match self.resolver.check_parent(path, directory, batch_cache).await {
-            Err(failure) if parents.is_some() && failure.status == Status::NotFound => path.parent(),
-            other => return other.map(|()| Vec::new()),
+        let age_limit = match (self.resolver.check_parent(path, directory, batch_cache).await, parents) {
+            (Err(failure), Some(age_limit)) if failure.status == Status::NotFound => age_limit,
+            (other, _) => return other.map(|()| Vec::new()),
         };
-        let Some(parent) = missing else { return Ok(Vec::new()) };
+        let Some(parent) = path.parent() else { return Ok(Vec::new()) };
         // Refuse if an ancestor of the path is an unpersisted file, which could never be persisted once a directory
         // took its place. The caller's path lock keeps such a file from appearing after this check.
         self.leader.state(|state| state.tree().check_ancestors(path))?;
-        if let Some(age_limit) = parents
-            && bucket_of_keys(principal, &resolved.mounted).is_some()
-        {
+        if bucket_of_keys(principal, &resolved.mounted).is_some() {
             return Box::pin(self.find_new_prefixes(resolved, parent, age_limit, batch_cache)).await;
         }
         // Another create may have made the directory since this one looked for it.
-        let made = if parents.is_some_and(|age_limit| self.resolver.has_cached_parent(path, age_limit)) {
+        let made = if self.resolver.has_cached_parent(path, age_limit) {
             Vec::new()
         } else {
-            Box::pin(self.new_parents.share(&parent, self.make_parent(resolved, &parent, parents))).await?
+            Box::pin(self.new_parents.share(&parent, self.make_parent(resolved, &parent, age_limit))).await?
         };
         batch_cache.invalidate(&parent);
         Ok(made)
@@ -370,11 +363,11 @@ impl Intents {
         &self,
         resolved: &ResolvedPath,
         parent: &NamespacePath,
-        age_limit: Option<AgeLimit>,
+        age_limit: AgeLimit,
     ) -> Result<Vec<NamespacePath>, Failure> {
         let store_path = resolved.mounted.store_path(parent)?;
         let _recalled = Box::pin(self.leader.recall_for_path(parent)).await;
-        let has_parent = age_limit.is_some_and(|age_limit| self.resolver.has_cached_parent(parent, age_limit));
+        let has_parent = self.resolver.has_cached_parent(parent, age_limit);
         let stamp = self.resolver.view.begin_new_directory(&resolved.mounted, store_path.as_str());
         let existing = store_path.parent().filter(|_| has_parent);
         let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, existing.as_ref()).await;

@@ -10,7 +10,7 @@ use citius_wire::{
 };
 
 use super::Writes;
-use crate::access::names::{NewName, Parents};
+use crate::access::names::NewName;
 use crate::callers::Principal;
 use crate::changes::default_root::Creation;
 use crate::changes::objects::check_storage_settings;
@@ -235,7 +235,7 @@ impl Writes {
                     mounted: &resolved.mounted,
                     path,
                     kind: EntryKind::File,
-                    parents: Parents::of(parents),
+                    makes_parents: parents,
                     attributes,
                 };
                 // The write's preconditions (`terms`) are checked before the owner and permissions of the new file are
