@@ -8,20 +8,36 @@ use citius_wire::{
 use super::field;
 
 pub(super) fn describe(line: &mut Vec<u8>, operation: &Operation) {
-    field(line, "subject", subject_of(operation).as_deref());
     if let Some(Attributes { owner, group, mode, .. }) = attributes_of(operation) {
         field(line, "owner", owner.as_deref());
         field(line, "group", group.as_deref());
         field(line, "mode", mode.map(|mode| format!("{mode:o}")).as_deref());
     }
+    let mut subject = |name: &str| field(line, "subject", Some(name));
     match operation {
         Operation::Access(access) => match &**access {
-            AccessOperation::AddUser(user) | AccessOperation::SetUser(user) => describe_user(line, user),
+            AccessOperation::AddUser(user) | AccessOperation::SetUser(user) => {
+                subject(&user.name);
+                describe_user(line, user);
+            }
+            AccessOperation::RemoveUser(user) | AccessOperation::IssueToken { user, .. } => subject(user),
+            AccessOperation::RevokeToken(id) => subject(&id.to_string()),
             AccessOperation::ChangeAcl(_, change) => field(line, "acl", Some(&text_of(change))),
             _ => {}
         },
-        Operation::Object(object) if let ObjectOperation::Change(ObjectChange::AddKey(key)) = &**object => {
-            field(line, "role", Some(if key.is_administrator { "administrator" } else { "superuser" }));
+        Operation::Object(object) => match &**object {
+            ObjectOperation::Change(ObjectChange::AddKey(key)) => {
+                subject(&key.name);
+                field(line, "role", Some(if key.is_administrator { "administrator" } else { "superuser" }));
+            }
+            ObjectOperation::Change(ObjectChange::RemoveKey(name)) => subject(name),
+            _ => {}
+        },
+        Operation::Job(job) if let JobOperation::Cancel(id) = **job => subject(&id.to_string()),
+        Operation::Lineage(lineage)
+            if let LineageOperation::Remove(id) | LineageOperation::Recompute(id) = **lineage =>
+        {
+            subject(&id.to_string())
         }
         _ => {}
     }
@@ -43,30 +59,6 @@ fn attributes_of(operation: &Operation) -> Option<&Attributes> {
         }
         Operation::Edit(edit) if let NameChange::Mkdir(_, attributes) = &edit.change => attributes.as_deref(),
         Operation::Create { terms, .. } => Some(&terms.as_ref()?.attributes),
-        _ => None,
-    }
-}
-
-/// Returns the name or id of the user, token, key, job or lineage record that an operation acts on.
-fn subject_of(operation: &Operation) -> Option<String> {
-    match operation {
-        Operation::Access(access) => match &**access {
-            AccessOperation::AddUser(user) | AccessOperation::SetUser(user) => Some(user.name.clone()),
-            AccessOperation::RemoveUser(user) | AccessOperation::IssueToken { user, .. } => Some(user.clone()),
-            AccessOperation::RevokeToken(id) => Some(id.to_string()),
-            _ => None,
-        },
-        Operation::Object(object) => match &**object {
-            ObjectOperation::Change(ObjectChange::AddKey(key)) => Some(key.name.clone()),
-            ObjectOperation::Change(ObjectChange::RemoveKey(name)) => Some(name.clone()),
-            _ => None,
-        },
-        Operation::Job(job) if let JobOperation::Cancel(id) = **job => Some(id.to_string()),
-        Operation::Lineage(lineage)
-            if let LineageOperation::Remove(id) | LineageOperation::Recompute(id) = **lineage =>
-        {
-            Some(id.to_string())
-        }
         _ => None,
     }
 }
