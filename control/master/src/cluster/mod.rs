@@ -68,7 +68,7 @@ part! {
         }
         pub(crate) interfaces: Mutex<Interfaces>,
         pub(crate) activities: Mutex<Activities>,
-        pub(crate) standbys: Standbys = Standbys::new(leader),
+        pub(crate) standbys: Arc<Standbys> = Standbys::new(leader),
         /// A leader tries to hand over if it cannot reach a store or worker that another master can reach. If it has
         /// not done so, this warning says why.
         pub(crate) cut_off_warning: Mutex<Option<String>>,

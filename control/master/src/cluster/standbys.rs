@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::leader::Leader;
+use crate::part::part;
 use crate::state::State;
 
 /// How long a poll waits for a change. A longer silence would make the worker look for another leader.
@@ -32,14 +33,16 @@ const WARNING_DURATION: Duration = Duration::from_secs(300);
 
 const _: () = assert!(POLL_HOLD.as_millis() < citius_wire::LEADER_PROBE_INTERVAL.as_millis());
 
-/// The newest snapshot, and how far each standby has got.
-pub(crate) struct Standbys {
-    leader: Arc<Leader>,
-    /// Locked while a snapshot is built.
-    newest: tokio::sync::Mutex<Option<Snapshot>>,
-    reports: Mutex<Reports>,
-    built: Notify,
-    confirmed: Notify,
+part! {
+    /// The newest snapshot, and how far each standby has got.
+    pub(crate) struct Standbys {
+        uses { leader: Leader }
+        /// Locked while a snapshot is built.
+        newest: tokio::sync::Mutex<Option<Snapshot>>,
+        reports: Mutex<Reports>,
+        built: Notify,
+        confirmed: Notify,
+    }
 }
 
 #[derive(Clone)]
@@ -69,11 +72,6 @@ enum Pace {
 }
 
 impl Standbys {
-    pub(super) fn new(leader: &Arc<Leader>) -> Self {
-        let (newest, reports, built, confirmed) = Default::default();
-        Self { leader: Arc::clone(leader), newest, reports, built, confirmed }
-    }
-
     /// Answers [`PollSnapshot`](citius_wire::WorkersOperation::PollSnapshot).
     pub(crate) async fn poll(&self, poll: &StandbyPoll) -> Result<Outcome, Failure> {
         let built = self.built.notified();

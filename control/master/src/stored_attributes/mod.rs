@@ -20,6 +20,7 @@ use citius_wire::{Failure, MountId, NamespacePath};
 
 use crate::callers::{ESCAPE, hiding_name};
 use crate::leader::Leader;
+use crate::part::part;
 use crate::state::{BucketChange, Change, Overlay, State, StoredEntry};
 use crate::stores::table::Mounted;
 use crate::view::{Indexes, OPTIONAL_TIMEOUT, SeenFile, View};
@@ -27,10 +28,11 @@ use crate::view::{Indexes, OPTIONAL_TIMEOUT, SeenFile, View};
 /// The most concurrent reads or writes of the hidden objects that store file attributes.
 const CONCURRENT_MAX: usize = 32;
 
-/// Loads and stores the attribute objects (hidden per-directory metadata objects) of all mounted buckets.
-pub(crate) struct StoredAttributes {
-    leader: Arc<Leader>,
-    view: Arc<View>,
+part! {
+    /// Loads and stores the attribute objects (hidden per-directory metadata objects) of all mounted buckets.
+    pub(crate) struct StoredAttributes {
+        uses { leader: Leader, view: View }
+    }
 }
 
 /// A mount of a bucket.
@@ -68,10 +70,6 @@ fn directories_above<'a>(state: &State, path: &'a NamespacePath) -> Vec<(MountId
 }
 
 impl StoredAttributes {
-    pub(crate) fn new(leader: &Arc<Leader>, view: &Arc<View>) -> Arc<Self> {
-        Arc::new(Self { leader: Arc::clone(leader), view: Arc::clone(view) })
-    }
-
     /// Whether the attributes that govern a path are already in memory, so that a request can skip [`Self::load`].
     #[inline]
     pub(crate) fn is_loaded(&self, state: &State, path: &str, now_ms: u64) -> bool {
