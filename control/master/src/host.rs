@@ -13,10 +13,11 @@ use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
 use crate::leader::Addresses;
-use crate::master::{bootstrap, root_spec, rpc_shared, service_config, spawn_until_stopped};
+use crate::master::{bootstrap, root_spec, rpc_shared, service_config};
 use crate::member::Member;
 use crate::raft::Raft;
 use crate::rpc::HelloSlot;
+use crate::schedule::spawn_until_stopped;
 use crate::{Error, MasterConfig, home, rpc};
 
 pub use crate::rpc::Stream;

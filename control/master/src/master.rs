@@ -30,6 +30,7 @@ use crate::member::transport::TcpTransport;
 use crate::member::{Member, Term, join};
 use crate::raft::Raft;
 use crate::rpc::RpcServer;
+use crate::schedule::spawn_until_stopped;
 use crate::service::Service;
 use crate::state::{Change, LOG_FORMAT, MountSpec};
 use crate::state_machine::StateMachine;
@@ -410,17 +411,6 @@ impl Master {
         }
         self.member.raft.shutdown().await;
     }
-}
-
-pub(crate) fn spawn_until_stopped(stop: &watch::Sender<bool>, task: impl Future<Output = ()> + Send + 'static) {
-    let mut stopped = stop.subscribe();
-    tokio::spawn(async move {
-        tokio::select! {
-            biased;
-            _ = stopped.wait_for(|stop| *stop) => {}
-            () = task => {}
-        }
-    });
 }
 
 pub(crate) fn rpc_shared(

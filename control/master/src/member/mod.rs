@@ -160,8 +160,8 @@ impl Member {
             self.raise_log_format(&service.leader).await;
         }
         encryption::encrypt_secrets(&service.leader).await;
-        let (stop, stopped) = watch::channel(false);
-        schedule::start(&service, &Handle::current(), &stopped);
+        let stop = watch::Sender::new(false);
+        schedule::start(&service, &stop);
         self.serving.send_replace(Some(Arc::clone(&service)));
         Term { service, _stop: stop }
     }

@@ -25,8 +25,7 @@ mod write_recovery;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
-use tokio::runtime::Handle;
+use futures::{FutureExt, StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -53,8 +52,20 @@ const CONCURRENT_INTENTS_MAX: usize = 256;
 const TTL_TIME_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_TIME_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Starts all tasks on `runtime`. They end when `stop` is set.
-pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Receiver<bool>) {
+/// Runs a task until `stop` is set or dropped.
+pub(crate) fn spawn_until_stopped(stop: &watch::Sender<bool>, task: impl Future<Output = ()> + Send + 'static) {
+    let mut stopped = stop.subscribe();
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            _ = stopped.wait_for(|stop| *stop) => {}
+            () = task => {}
+        }
+    });
+}
+
+/// Starts all tasks. They end when `stop` is set or dropped.
+pub(crate) fn start(service: &Arc<Service>, stop: &watch::Sender<bool>) {
     service.intents.resume_exchanges();
     let tasks: [(&str, futures::future::BoxFuture<'static, ()>); _] = [
         ("intents", Box::pin(conclude_intents(Arc::clone(service)))),
@@ -74,13 +85,7 @@ pub(crate) fn start(service: &Arc<Service>, runtime: &Handle, stop: &watch::Rece
         ("store health", Box::pin(Arc::clone(&service.mounts).watch_stores())),
     ];
     for (name, task) in tasks {
-        let mut stop = stop.clone();
-        runtime.spawn(async move {
-            tokio::select! {
-                () = task => tracing::debug!(name, "a background task has finished"),
-                _ = stop.wait_for(|stop| *stop) => {}
-            }
-        });
+        spawn_until_stopped(stop, task.map(move |()| tracing::debug!(name, "a background task has finished")));
     }
 }
 
