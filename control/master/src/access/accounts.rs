@@ -46,7 +46,7 @@ impl Access {
             })),
             AccessOperation::Permissions(path) => {
                 let path = NamespacePath::parse(path)?;
-                match self.resolver.resolve(&path, now_ms).await?.entry {
+                match self.resolver.resolve(&path).await?.entry {
                     PathEntry::Missing => return Err(not_found(&path)),
                     entry => {
                         let mut shown = self.shown_permissions(&path, &entry)?;

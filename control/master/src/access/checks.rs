@@ -123,7 +123,7 @@ impl Access {
         if self.leader.state(|state| !state.entries().is_bucket(mounted.id) || is_written(state)) {
             return Ok(());
         }
-        let resolved = self.resolver.resolve(path, self.leader.now_ms()).await?;
+        let resolved = self.resolver.resolve(path).await?;
         self.resolver.require_label(&resolved, path).await
     }
 

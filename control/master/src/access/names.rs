@@ -154,7 +154,7 @@ impl Access {
         self.leader.rights(|rights| rights.check_rights(user, path, 0))?;
         let mut existing = path.clone();
         let mut wanted = WRITE;
-        while matches!(self.resolver.resolve(&existing, self.leader.now_ms()).await?.entry, PathEntry::Missing)
+        while matches!(self.resolver.resolve(&existing).await?.entry, PathEntry::Missing)
             && let Some(parent) = existing.parent()
         {
             (existing, wanted) = (parent, WRITE | SEARCH);

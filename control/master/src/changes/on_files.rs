@@ -133,7 +133,7 @@ impl Settings {
     /// Returns the modification time of the under-store file at `path`, or `None` if the replicated state has no
     /// properties (user metadata or tags) for that file.
     async fn time_of_properties(&self, path: &NamespacePath) -> Result<Option<u64>, Failure> {
-        let PathEntry::StoredFile(file) = self.resolver.resolve(path, self.leader.now_ms()).await?.entry else {
+        let PathEntry::StoredFile(file) = self.resolver.resolve(path).await?.entry else {
             return Ok(None);
         };
         let has_any = self

@@ -62,11 +62,10 @@ impl Settings {
                 let ttls = state.ttls(after.as_ref()).take(WATCHED_TOGETHER_MAX);
                 ttls.filter_map(|ttl| NamespacePath::parse(&ttl.path).ok()).collect()
             });
-            let looks =
-                paths.iter().map(async |path| match self.resolver.resolve(path, self.leader.now_ms()).await?.entry {
-                    PathEntry::Missing => self.end_ttl_if_missing(path).await,
-                    _ => Ok(()),
-                });
+            let looks = paths.iter().map(async |path| match self.resolver.resolve(path).await?.entry {
+                PathEntry::Missing => self.end_ttl_if_missing(path).await,
+                _ => Ok(()),
+            });
             // Errors and timeouts are ignored, because each path is checked again in the next cycle.
             drop(tokio::time::timeout(WATCH_TIMEOUT, futures::future::join_all(looks)).await);
             after = paths.get(WATCHED_TOGETHER_MAX - 1).cloned();

@@ -65,7 +65,7 @@ impl Flusher {
     /// exists.
     pub(super) async fn forget_resolved_conflicts(&self, path: &NamespacePath) -> Result<(), Failure> {
         while let Some(Conflict { kept_at, .. }) = self.first_conflict(path)
-            && matches!(self.resolver.resolve(&kept_at, self.leader.now_ms()).await?.entry, PathEntry::Missing)
+            && matches!(self.resolver.resolve(&kept_at).await?.entry, PathEntry::Missing)
         {
             self.intents.log_pending(PendingChange::SetConflict(kept_at.into_string(), None)).await?;
         }

@@ -65,7 +65,7 @@ impl Flusher {
     }
 
     pub(crate) async fn request_persist(&self, path: &NamespacePath) -> Result<Outcome, Failure> {
-        let is_missing = matches!(self.resolver.resolve(path, self.leader.now_ms()).await?.entry, PathEntry::Missing);
+        let is_missing = matches!(self.resolver.resolve(path).await?.entry, PathEntry::Missing);
         if is_missing && self.leader.state(|state| state.pending().deferred(path.as_str()).is_none()) {
             return Err(not_found(path));
         }

@@ -53,7 +53,7 @@ impl Flusher {
                 }
                 seen.next_look_ms = now_ms + LOOK_INTERVAL_MS;
             }
-            let found = Box::pin(self.resolver.resolve(&directory, now_ms)).await;
+            let found = Box::pin(self.resolver.resolve_for(None, &directory, now_ms)).await;
             if let Some(mode) = found.ok().and_then(|found| found.entry.own()?.mode) {
                 self.directory_modes.lock().get_or_insert_mut(directory, SeenMode::default).mode = Some(mode);
             }

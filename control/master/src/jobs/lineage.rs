@@ -82,14 +82,14 @@ impl Jobs {
             )));
         }
         for input in &spec.inputs {
-            let resolved = self.resolver.resolve(&NamespacePath::parse(input)?, self.leader.now_ms()).await?;
+            let resolved = self.resolver.resolve(&NamespacePath::parse(input)?).await?;
             if matches!(resolved.entry, PathEntry::Missing) {
                 return Err(Failure::new(Status::NotFound, format!("the input {input} does not exist")));
             }
         }
         for output in &spec.outputs {
             let path = NamespacePath::parse(output)?;
-            let resolved = self.resolver.resolve(&path, self.leader.now_ms()).await?;
+            let resolved = self.resolver.resolve(&path).await?;
             resolved.mounted.check_writable(&path)?;
             if !matches!(resolved.entry, PathEntry::Missing) {
                 let message = format!("the output {path} already exists: delete it, or choose another name");

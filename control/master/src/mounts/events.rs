@@ -41,7 +41,7 @@ impl Mounts {
     /// another, for which no cache has the wrong content.
     pub(crate) async fn report_wrong_hash(&self, path: &str) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        let resolved = self.resolver.resolve(&path, self.leader.now_ms()).await?;
+        let resolved = self.resolver.resolve(&path).await?;
         let mount = resolved.mounted.id;
         if let PathEntry::StoredFile(file) = &resolved.entry
             && self.leader.state(|state| state.catalogs().get(mount).is_some())

@@ -26,7 +26,8 @@ impl Resolver {
         // The file's time is the store's, whose clock may be ahead of the client's.
         let store_ms = mounted.traffic().and_then(|traffic| traffic.server_now_ms()).unwrap_or(0);
         let opened_ms = read.opened_ms.max(store_ms.saturating_sub(read.age_ms));
-        let resolved = if is_known { self.resolve(&path, now_ms).await? } else { self.resolve_uncached(&path).await? };
+        let resolved =
+            if is_known { self.resolve_for(None, &path, now_ms).await? } else { self.resolve_uncached(&path).await? };
         match &resolved.entry {
             PathEntry::StoredFile(file)
                 if Some(file.version) != read.version

@@ -106,7 +106,7 @@ impl Reader {
 
     /// The first link at or below `top`, within its mount.
     async fn first_link_in(&self, top: NamespacePath) -> Result<Option<NamespacePath>, Failure> {
-        let resolved = self.resolver.resolve(&top, self.leader.now_ms()).await?;
+        let resolved = self.resolver.resolve(&top).await?;
         let mut link =
             self.leader.state(|state| state.metadata().first_link_in(resolved.mounted.id, resolved.store_path(&top)));
         let must_list = resolved.mounted.folder().is_some() && matches!(resolved.entry, PathEntry::Directory { .. });

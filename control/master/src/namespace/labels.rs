@@ -251,7 +251,7 @@ impl Resolver {
         if !self.leader.state(is_link) {
             return Ok(None);
         }
-        let resolved = self.resolve(path, self.leader.now_ms()).await?;
+        let resolved = self.resolve(path).await?;
         let (PathEntry::StoredFile(file), Some(bucket)) = (&resolved.entry, resolved.mounted.store()?.bucket()) else {
             return Ok(None);
         };
@@ -260,7 +260,7 @@ impl Resolver {
     }
 }
 
-fn remote_file<'a>(resolved: &'a ResolvedPath, path: &'a NamespacePath) -> Option<Object<'a>> {
+pub(super) fn remote_file<'a>(resolved: &'a ResolvedPath, path: &'a NamespacePath) -> Option<Object<'a>> {
     match &resolved.entry {
         PathEntry::StoredFile(file) if resolved.mounted.is_remote() => Some((resolved.store_path(path), file)),
         _ => None,

@@ -58,7 +58,7 @@ impl Resolver {
         let blamed = async {
             let path = NamespacePath::parse(path).ok()?;
             let link = self.leader.state(|state| first_link(state, &path, last))?;
-            let resolved = Box::pin(self.resolve(&link, self.leader.now_ms())).await;
+            let resolved = Box::pin(self.resolve(&link)).await;
             match async { self.is_link_file(&resolved?, &link).await }.await {
                 Ok(is_link) => is_link.then(|| refusal(&path, &link)),
                 Err(failure) => Some(failure),

@@ -32,7 +32,7 @@ impl Resolver {
         version: FileKey,
         tags: TagLookup,
     ) -> Result<Properties, Failure> {
-        let resolved = self.resolve(path, self.leader.now_ms()).await?;
+        let resolved = self.resolve(path).await?;
         let changed = || Failure::new(Status::VersionChanged, format!("{path} has just been replaced: open it again"));
         let (file, bucket) = match (&resolved.entry, resolved.mounted.store()?.bucket()) {
             (PathEntry::StoredFile(file), Some(bucket)) if file.version == version => (file, bucket),

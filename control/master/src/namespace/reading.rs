@@ -14,7 +14,7 @@ use citius_wire::{
 };
 
 use super::Reader;
-use super::labels::LabelCheck;
+use super::labels::{LabelCheck, remote_file};
 use super::last_directory::LastDirectory;
 use super::link_files::may_be_behind_link;
 use super::renamed::Blocks;
@@ -315,11 +315,8 @@ impl Reader {
     }
 
     fn needs_label(&self, resolved: &ResolvedPath, path: &NamespacePath, links: Links) -> bool {
-        let PathEntry::StoredFile(file) = &resolved.entry else { return false };
-        resolved.mounted.is_remote()
-            && self.leader.state(|state| {
-                self.resolver.needs_label(state, resolved.mounted.id, resolved.store_path(path), file, links)
-            })
+        let Some((store_path, file)) = remote_file(resolved, path) else { return false };
+        self.leader.state(|state| self.resolver.needs_label(state, resolved.mounted.id, store_path, file, links))
     }
 
     /// The reply to `stat`.

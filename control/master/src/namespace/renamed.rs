@@ -246,7 +246,7 @@ impl Reader {
             let locations = locate();
             let now_ms = self.leader.now_ms();
             for (version, path) in &locations {
-                let resolved = self.resolver.resolve(path, now_ms).await?;
+                let resolved = self.resolver.resolve_for(None, path, now_ms).await?;
                 // Waits for any rename that has begun since the path was resolved.
                 self.resolver.wait_for_locks(path, self.resolver.locks.wait_until_readable(path.as_str())).await?;
                 let Ok(checked) = self.checked_info(&resolved, path, links) else { continue };

@@ -190,8 +190,8 @@ impl Resolver {
     }
 
     /// Resolves a path for the master itself. Cached metadata is at most as old as the mount's sync interval.
-    pub(crate) async fn resolve(&self, path: &NamespacePath, now_ms: u64) -> Result<ResolvedPath, Failure> {
-        self.resolve_for(None, path, now_ms).await
+    pub(crate) async fn resolve(&self, path: &NamespacePath) -> Result<ResolvedPath, Failure> {
+        self.resolve_for(None, path, self.leader.now_ms()).await
     }
 
     /// Resolves a path for a client, or else for the master itself.
@@ -232,7 +232,7 @@ impl Resolver {
         let habits = habits.filter(|_| self.is_only_in_store(path));
         match habits.and_then(|habits| self.view.answer_while_away(&mounted, path, &tolerance, habits)) {
             Some(found) => Ok(ResolvedPath::cached(mounted, found?)),
-            None => Box::pin(self.resolve(path, self.leader.now_ms())).await,
+            None => Box::pin(self.resolve(path)).await,
         }
     }
 
