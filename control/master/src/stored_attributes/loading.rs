@@ -92,7 +92,7 @@ impl MountedBucket {
         {
             Box::pin(self.adopt_rights(directory, &inner_root)).await?;
         }
-        let known = self.leader.state(|state| state.entries().stored_entries(self.mounted.id, directory));
+        let known = self.known_entries(directory);
         let kept = if has_vanished { self.names_to_keep(directory, &known).await? } else { BTreeSet::new() };
         self.replace_entries(directory, known, stored, &kept).await?;
         self.note_readable(directory, &loaded).await?;
@@ -167,10 +167,7 @@ impl MountedBucket {
     pub(super) async fn adopt_rights(&self, directory: &str, inner_root: &StoredEntry) -> Result<(), Failure> {
         let (parent, name) = split(directory);
         self.load(parent).await?;
-        let own = self
-            .leader
-            .state(|state| state.entries().stored_entries(self.mounted.id, parent).remove(name))
-            .unwrap_or_default();
+        let own = self.known_entries(parent).remove(name).unwrap_or_default();
         if own.attributes.mode.is_some() {
             return Ok(());
         }

@@ -14,6 +14,7 @@ mod repair;
 mod storing;
 mod upkeep;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use citius_wire::{Failure, MountId, NamespacePath};
@@ -226,6 +227,11 @@ impl StoredAttributes {
 }
 
 impl MountedBucket {
+    /// The entries that the index of `directory` has according to the state.
+    fn known_entries(&self, directory: &str) -> BTreeMap<String, StoredEntry> {
+        self.leader.state(|state| state.entries().stored_entries(self.mounted.id, directory))
+    }
+
     async fn learn(&self, change: BucketChange) -> Result<(), Failure> {
         self.leader.learn(self.mounted.id, change).await
     }

@@ -85,7 +85,7 @@ impl StoredAttributes {
         let _turn = bucket.indexes.take_turn(&directory).await;
         bucket.indexes.remove(&directory, self.leader.fence()).await?;
         bucket.log([BucketChange::Stored(directory.clone(), u64::MAX)]).await?;
-        let known = self.leader.state(|state| state.entries().stored_entries(bucket.mounted.id, &directory));
+        let known = bucket.known_entries(&directory);
         bucket.replace_entries(&directory, known, IndexEntries::new(), &BTreeSet::new()).await?;
         bucket.set_fault(&directory, None).await
     }
@@ -101,12 +101,8 @@ impl MountedBucket {
     /// The rights of the root are lost with its index, and all other paths inherit from them. In a cluster with users,
     /// the root is therefore closed until an administrator opens it.
     async fn close_root_without_mode(&self) -> Result<(), Failure> {
-        let mount = self.mounted.id;
-        let (has_users, root) = self
-            .leader
-            .state(|state| (state.users().has_added(), state.entries().stored_entries(mount, "").remove("")));
-        let mut root = root.unwrap_or_default();
-        if !has_users || root.attributes.mode.is_some() {
+        let mut root = self.known_entries("").remove("").unwrap_or_default();
+        if !self.leader.state(|state| state.users().has_added()) || root.attributes.mode.is_some() {
             return Ok(());
         }
         root.attributes.mode = Some(CLOSED_MODE);

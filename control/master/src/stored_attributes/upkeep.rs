@@ -149,8 +149,7 @@ impl MountedBucket {
         self.indexes.list_if_stale().await?;
         let listed = self.indexes.known().listed(directory);
         let loaded = self.indexes.known().loaded(directory);
-        let is_indexed =
-            self.leader.state(|state| !state.entries().stored_entries(self.mounted.id, directory).is_empty());
+        let is_indexed = !self.known_entries(directory).is_empty();
         match loaded {
             _ if !is_indexed => {}
             Some(loaded) if loaded.is_unreadable => return Ok(()),
