@@ -34,7 +34,7 @@ use crate::schedule::spawn_until_stopped;
 use crate::service::Service;
 use crate::state::{Change, LOG_FORMAT, MountSpec};
 use crate::state_machine::StateMachine;
-use crate::stores::keyring::Keyring;
+use crate::stores::keyring::{Keyring, random};
 use crate::stores::table::{HOME_ROOT, folder_of, mount_spec, open_checked, resolve_home_root, store_spec};
 use crate::view::CACHE_BYTES_DEFAULT;
 use crate::{home, http, raft, rpc};
@@ -633,14 +633,12 @@ pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, mut root
     }
     let store = store_spec(resolve_home_root(&root.uri, home_root), &root.options.0, root.read_only);
     open_checked(config.under_stores, &store, None).await.map_err(|failure| Error::Root { reason: failure.message })?;
-    let mut cluster = [0; 16];
-    let mut key = [0; 32];
-    getrandom::fill(&mut cluster).map_err(|error| Error::Random(error.to_string()))?;
-    getrandom::fill(&mut key).map_err(|error| Error::Random(error.to_string()))?;
+    let cluster = ClusterId(random().map_err(|failure| Error::Random(failure.message))?);
+    let key = MacKey(random().map_err(|failure| Error::Random(failure.message))?);
     let keyring = &service.leader.config.keyring;
     let sharing = keyring.share(&[]).map_err(Error::Refused)?;
     keyring.encrypt_options(&mut root.options).map_err(Error::Refused)?;
-    let init = Change::Init { cluster: ClusterId(cluster), keys: vec![MacKey(key)], root };
+    let init = Change::Init { cluster, keys: vec![key], root };
     let changes = [init].into_iter().chain(sharing).chain([Change::SetLogFormat(LOG_FORMAT)]);
     service.leader.propose_each(changes.collect()).await.map_err(Error::Refused)
 }

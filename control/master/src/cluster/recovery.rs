@@ -39,8 +39,7 @@ impl Masters {
         }
         // Only a registered worker can make this master stop serving, because an unknown worker may belong to another
         // cluster.
-        let is_own =
-            self.leader.state(|state| state.workers().iter().any(|worker| worker.member.worker == heartbeat.worker));
+        let is_own = self.leader.state(|state| state.workers().get(heartbeat.worker).is_some());
         self.recovering.is_superseded.fetch_or(is_own, Relaxed);
         let message = "this master has no part in the recovery that the worker has seen: stop this master";
         Err(Failure::new(Status::Unavailable, message))

@@ -29,16 +29,14 @@ impl Cluster {
     /// Information about all mounts.
     pub(crate) fn mount_infos(&self, viewer: Viewer<'_>) -> Vec<MountInfo> {
         let traffic = self.leader.registry.traffic();
-        let mut infos: Vec<_> =
-            self.leader.stores.all().iter().map(|mounted| self.describe(mounted, traffic.get(&mounted.id))).collect();
-        for reason in infos.iter_mut().map(|info| &mut info.traffic.breaker_reason).filter(|reason| !reason.is_empty())
-        {
-            *reason = viewer.cause(reason);
-        }
-        for info in &mut infos {
-            info.failure = self.leader.stores.get(info.mount).and_then(|mounted| mounted.store_failure(viewer));
-        }
-        infos
+        let info_of = |mounted: &Mounted| {
+            let mut info = self.describe(mounted, traffic.get(&mounted.id));
+            if !info.traffic.breaker_reason.is_empty() {
+                info.traffic.breaker_reason = viewer.cause(&info.traffic.breaker_reason);
+            }
+            MountInfo { failure: mounted.store_failure(viewer), ..info }
+        };
+        self.leader.stores.all().iter().map(|mounted| info_of(mounted)).collect()
     }
 
     /// Information about one mount.

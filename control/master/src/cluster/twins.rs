@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use citius_wire::{ClientId, Failure, Member, Status};
 
 use super::Cluster;
-use crate::state::Worker;
 
 /// When a worker registers with an id that is in use, the master watches this many heartbeat intervals to see whether
 /// the existing worker is alive. The first interval is ignored, because a heartbeat may arrive after its sender has
@@ -32,8 +31,8 @@ impl Cluster {
         let find_other = || {
             // Search all live workers, not just the hash ring: a worker that is being drained has left the ring, but
             // still runs.
-            let is_other = |worker: &&Worker| worker.live && worker.member.worker == new.worker;
-            let old = self.leader.state(|state| Some(state.workers().iter().find(is_other)?.member.clone()))?;
+            let old =
+                self.leader.state(|state| state.workers().get(new.worker).filter(|old| old.live).cloned())?.member;
             (!is_same_home((&old, source(&old)), (new, source(new)))).then_some(old)
         };
         if find_other().is_none() {

@@ -76,7 +76,7 @@ impl Writes {
         let aborts = self.leader.state(|state| {
             let own = state
                 .files()
-                .being_written()
+                .leased()
                 .filter(|file| state.tree().write_of(*file).is_some_and(|write| clients.contains(&write.client)));
             let abort = |file| {
                 // With the reason `Restarted`, the path of an `O_EXCL` create stays reserved, so that the restarted
@@ -84,7 +84,7 @@ impl Writes {
                 let reason = if state.reservations().has(file) { AbortReason::Restarted } else { AbortReason::Writer };
                 Change::Abort { file, reason }
             };
-            own.filter(|file| !file.is_unsettled()).map(|file| abort(file.key)).collect()
+            own.map(|file| abort(file.key)).collect()
         });
         let mut failures = self.leader.propose_own(aborts).await.into_iter().filter_map(Result::err);
         failures.find(|failure| failure.status.is_retryable()).map_or(Ok(Outcome::Done), Err)

@@ -75,7 +75,7 @@ impl LockTable {
             self.0.remove(&key);
             return Ok(Reply::Done);
         }
-        if self.rivals(change).next().is_some() {
+        if !self.rivals(change).is_empty() {
             return Err(Failure::new(Status::FileBusy, format!("{name} is locked by another mount: try again later")));
         }
         if locks.len() > LOCKS_MAX || !is_known && self.0.len() == LOCKED_FILES_MAX {
@@ -95,12 +95,10 @@ impl LockTable {
     }
 
     /// The other holders whose locks exclude those of a change.
-    fn rivals(&self, change: &LockChange) -> impl Iterator<Item = LockKey> {
-        let (own, path) = ((change.file.holder, change.file.number), self.path_after(change));
-        let is_rival = move |key: &LockKey, held: &HeldLocks| {
-            *key != own && path.is_some() && held.path == path && held.excludes(&change.locks)
-        };
-        self.0.iter().filter(move |(key, held)| is_rival(key, held)).map(|(key, _)| *key)
+    fn rivals(&self, change: &LockChange) -> Vec<LockKey> {
+        let path = self.path_after(change);
+        let others = self.others((change.file.holder, change.file.number), path.as_deref());
+        others.filter(|(_, held)| held.excludes(&change.locks)).map(|(key, _)| *key).collect()
     }
 
     pub(crate) fn is_locked(&self, path: &str) -> bool {
@@ -148,7 +146,7 @@ impl State {
         let has_room = self.locks.0.len() < LOCKED_FILES_MAX
             && self.check_share_of(change.file.holder.account(), SharedLimit::Locks, 1).is_ok();
         if has_room || change.locks.is_empty() || self.locks.has(&change.file) {
-            return self.locks.rivals(change).map(claim_of_locks).collect();
+            return self.locks.rivals(change).into_iter().map(claim_of_locks).collect();
         }
         self.locks.0.keys().copied().map(claim_of_locks).collect()
     }

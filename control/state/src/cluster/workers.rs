@@ -72,7 +72,8 @@ impl Workers {
         self.workers.values()
     }
 
-    pub(crate) fn get(&self, worker: WorkerId) -> Option<&Worker> {
+    /// The worker with this id, whether it is live or not.
+    pub fn get(&self, worker: WorkerId) -> Option<&Worker> {
         self.workers.get(&worker)
     }
 

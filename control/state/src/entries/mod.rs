@@ -68,7 +68,7 @@ use citius_wire::{CLOCK_SKEW_MS_MAX, FileKey, MountId, NamespacePath, StableId};
 
 /// The metadata that the replicated state keeps for one path. Most entries use only one field, so the fields are boxed
 /// to save memory.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq)]
 pub(crate) struct Entry {
     pub(crate) id: Option<StableId>,
     pub(crate) attributes: Option<Box<AttributeEntry>>,
@@ -96,20 +96,7 @@ enum Extent {
 
 impl Entry {
     fn is_empty(&self) -> bool {
-        matches!(
-            self,
-            Self {
-                id: None,
-                attributes: None,
-                stamp: None,
-                properties: None,
-                rule: None,
-                ttl: None,
-                conflict: None,
-                rival: None,
-                link_group: None
-            }
-        )
+        *self == Self::default()
     }
 
     fn is_described(&self) -> bool {

@@ -11,7 +11,7 @@ use crate::{Entries, Metadata, State};
 use citius_wire::{Account, Added, Expected, Failure, FileKey, IMPLIED_PROPERTY, MountId, NamespacePath, Properties};
 use rkyv::{Archive, Deserialize, Serialize};
 
-#[derive(Archive, Serialize, Deserialize, Clone)]
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq)]
 pub(crate) struct PropertyEntry {
     subject: Subject,
     properties: Properties,

@@ -211,7 +211,7 @@ impl Files {
     }
 
     /// Files with a lease, by key. Allocates.
-    pub(crate) fn leased(&self) -> impl Iterator<Item = WrittenFile> {
+    pub fn leased(&self) -> impl Iterator<Item = WrittenFile> {
         let mut files = Vec::from_iter(self.writes().map(|(file, _)| *file).filter(WrittenFile::is_leased));
         files.sort_unstable_by_key(|file| file.key);
         files.into_iter()

@@ -151,5 +151,5 @@ impl State {
 }
 
 fn tail(log: &str) -> String {
-    (log.len().saturating_sub(RUN_LOG_BYTES_MAX)..log.len()).find_map(|at| log.get(at..)).unwrap_or_default().to_owned()
+    log[log.ceil_char_boundary(log.len().saturating_sub(RUN_LOG_BYTES_MAX))..].to_owned()
 }
