@@ -94,9 +94,7 @@ impl<'a> InForce<'a> {
             group: own.attributes.group.as_deref().or(above.group),
             source: if is_inherited { self.source } else { Some(own) },
             is_inherited,
-            folder: None,
-            shown: None,
-            real_acl: None,
+            ..Self::default()
         }
     }
 
@@ -333,9 +331,14 @@ impl Rights<'_> {
         }
     }
 
+    /// The permissions that are enforced at a path whose mode in the under-store is `real`.
+    fn in_force_with(&self, mount: &Mount, store_path: &str, kind: EntryKind, real: RealMode) -> InForce<'_> {
+        self.enforced(mount, store_path, self.in_force(mount, store_path), kind, real)
+    }
+
     fn in_force_at(&self, path: &NamespacePath, kind: EntryKind) -> Result<InForce<'_>, Failure> {
         let (mount, store_path) = self.state.tree().locate_in_mount(path)?;
-        Ok(self.enforced(mount, store_path, self.in_force(mount, store_path), kind, self.real_mode(mount, store_path)))
+        Ok(self.in_force_with(mount, store_path, kind, self.real_mode(mount, store_path)))
     }
 
     /// Returns the permissions that count for a path besides its own: those of the same file in other mounts.
@@ -367,8 +370,7 @@ impl Rights<'_> {
     ) -> Result<Permissions, Failure> {
         let (mount, store_path) = self.state.tree().locate_in_mount(path)?;
         let real = own.map_or(RealMode::Absent, |own| RealMode::Of(kind, own));
-        let found = self.enforced(mount, store_path, self.in_force(mount, store_path), kind, real);
-        Ok(found.to_permissions(kind == EntryKind::Directory))
+        Ok(self.in_force_with(mount, store_path, kind, real).to_permissions(kind == EntryKind::Directory))
     }
 
     /// The attributes that `stat` shows: owner, group and mode as they are in force, and the times of the path itself.
@@ -592,13 +594,7 @@ impl Rights<'_> {
     /// in the tree has permissions of its own, a real mode, or a second mount.
     pub fn is_tree_open_to(&self, user: &User, path: &NamespacePath) -> bool {
         self.state.tree().locate_in_mount(path).is_ok_and(|(mount, store_path)| {
-            let found = self.enforced(
-                mount,
-                store_path,
-                self.in_force(mount, store_path),
-                EntryKind::Directory,
-                RealMode::Absent,
-            );
+            let found = self.in_force_with(mount, store_path, EntryKind::Directory, RealMode::Absent);
             !mount.has_folder_permissions()
                 && self.stores.real_mode(mount.id, "") == RealMode::Absent
                 && !self.stores.has_other_mounts(mount.id)

@@ -2,8 +2,7 @@
 
 use crate::command::Reply;
 use crate::lineage::LineageChange;
-use crate::lineage::Records;
-use crate::{Jobs, Objects, State};
+use crate::{Objects, State};
 use citius_wire::{
     ADMIN_USER, Account, CLIENT_USER, EntryKind, Failure, JobId, JobKind, JobSpec, LineageId, LineageSpec, MountId,
     Permissions, Properties, SharedLimit, Status, TokenId, TokenInfo, UploadId, UploadName, Usage, User, UserRole,
@@ -316,21 +315,6 @@ impl Users {
             UserRecord::Suspended(credential) => drop(self.suspended.insert(credential)),
         }
     }
-
-    /// Records the owner of `work`, and forgets the owners of work that no longer exists. A removed lineage record
-    /// keeps its owner until its jobs end.
-    fn set_owner(&mut self, jobs: &Jobs, lineage: &Records, objects: &Objects, work: Work, user: &str) {
-        self.owners.retain(|work, _| match *work {
-            Work::Job(id) => jobs.get(JobId(id)).is_some(),
-            Work::Lineage(id) => {
-                lineage.get(LineageId(id)).is_ok() || jobs.active().any(|job| job.spec.kind == JobKind::Recompute(id))
-            }
-            Work::Upload(ref path, id) => {
-                objects.upload(&UploadName { path: path.clone(), id: UploadId(id) }).is_some()
-            }
-        });
-        self.owners.insert(work, user.to_owned());
-    }
 }
 
 fn no_user(name: &str) -> Failure {
@@ -348,6 +332,22 @@ impl State {
             JobKind::Recompute(record) => self.users.lineage_owner(LineageId(record)),
             _ => self.users.submitter(id),
         }
+    }
+
+    /// Records the owner of `work`, and forgets the owners of work that no longer exists. A removed lineage record
+    /// keeps its owner until its jobs end.
+    fn set_owner(&mut self, work: Work, user: &str) {
+        let Self { users, jobs, lineage, objects, .. } = self;
+        users.owners.retain(|work, _| match *work {
+            Work::Job(id) => jobs.get(JobId(id)).is_some(),
+            Work::Lineage(id) => {
+                lineage.get(LineageId(id)).is_ok() || jobs.active().any(|job| job.spec.kind == JobKind::Recompute(id))
+            }
+            Work::Upload(ref path, id) => {
+                objects.upload(&UploadName { path: path.clone(), id: UploadId(id) }).is_some()
+            }
+        });
+        users.owners.insert(work, user.to_owned());
     }
 
     pub(crate) fn change_access(&mut self, change: &AccessChange, now_ms: u64) -> Result<Reply, Failure> {
@@ -391,13 +391,13 @@ impl State {
                     spec.paths.iter().chain(&spec.targets).map(String::len).sum(),
                 )?;
                 let id = self.submit_job(spec.clone(), now_ms)?;
-                self.users.set_owner(&self.jobs, &self.lineage, &self.objects, Work::Job(id.0), user);
+                self.set_owner(Work::Job(id.0), user);
                 return Ok(Reply::Job(id));
             }
             AccessChange::CreateLineage(user, spec) => {
                 let reply = self.change_lineage(&LineageChange::Create(spec.clone()), now_ms)?;
                 if let Reply::Lineage(id) = reply {
-                    self.users.set_owner(&self.jobs, &self.lineage, &self.objects, Work::Lineage(id.0), user);
+                    self.set_owner(Work::Lineage(id.0), user);
                 }
                 return Ok(reply);
             }
@@ -407,13 +407,7 @@ impl State {
                     return Err(Failure::invalid("an upload needs a new id"));
                 }
                 self.begin_upload(name, properties, now_ms)?;
-                self.users.set_owner(
-                    &self.jobs,
-                    &self.lineage,
-                    &self.objects,
-                    Work::Upload(name.path.clone(), name.id.0),
-                    user,
-                );
+                self.set_owner(Work::Upload(name.path.clone(), name.id.0), user);
                 self.objects.charges.extend(self.objects.charge_of(&self.users, name));
             }
             AccessChange::ClearPermissions(path, mount) => self.clear_permissions(path, *mount)?,

@@ -269,13 +269,10 @@ impl State {
         }
         for (path, Pending { stored, attributes, .. }) in records {
             let path = parse(&path);
+            let store_path = self.mounts.store_path(mount, &path);
             match stored {
-                Stored::Nothing => self.entries.remove_at(mount, self.mounts.store_path(mount, &path)),
-                _ => self.entries.restore_entry(
-                    mount,
-                    self.mounts.store_path(mount, &path),
-                    *attributes.unwrap_or_default(),
-                ),
+                Stored::Nothing => self.entries.remove_at(mount, store_path),
+                _ => self.entries.restore_entry(mount, store_path, *attributes.unwrap_or_default()),
             }
         }
         Ok(())
