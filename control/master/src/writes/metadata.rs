@@ -43,12 +43,13 @@ impl Writes {
     /// Returns the metadata for a new object, or `None` for a copy that keeps the metadata of its source, and its label.
     fn metadata(&self, id: FileKey, is_copy: bool) -> Result<(Option<Properties>, AttributeChange), Failure> {
         let found = self.leader.with_outgoing(id, |state, outgoing| {
-            let (file, metadata) = match outgoing {
-                Outgoing::Logged(file) => (file.key, state.metadata().properties_of_write(file).to_vec()),
-                Outgoing::Provisional(..) => (id, Vec::new()),
+            let (file, destination, metadata) = match outgoing {
+                Outgoing::Logged(file) => {
+                    (file.key, state.in_flight().destination_of(file).0, state.metadata().properties_of_write(file))
+                }
+                Outgoing::Provisional(_, path) => (id, path.clone(), &[][..]),
             };
-            let destination = state.in_flight().destination_of_outgoing(outgoing);
-            (file, destination, metadata, state.metadata().label_to_publish(outgoing, None))
+            (file, destination, metadata.to_vec(), state.metadata().label_to_publish(outgoing, None))
         });
         let (file, path, mut metadata, label) = found.ok_or_else(|| {
             Failure::new(Status::Aborted, "the write was aborted, or its file was deleted or replaced: write it again")

@@ -86,19 +86,6 @@ impl Sessions {
         }
     }
 
-    /// Replaces a recorded answer, or removes it if `answer` is `None`. Does nothing if the answer was dropped.
-    pub(crate) fn replace_answer(&mut self, caller: Caller, answer: Option<Answer>) {
-        let Some(session) = self.by_client.peek_mut(&caller.client).map(Arc::make_mut) else { return };
-        let Ok(i) = session.search(caller.serial) else { return };
-        match answer {
-            Some(answer) => session.answers[i].1 = answer,
-            None => {
-                session.answers.remove(i);
-                self.answers_count -= 1;
-            }
-        }
-    }
-
     /// All sessions, the least recently active first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&ClientId, &Arc<Session>)> {
         self.by_client.iter().rev()
@@ -117,13 +104,14 @@ impl Sessions {
 
     /// Records the result for the operation that waits for it. After a failure that may pass, a retry begins anew.
     pub(crate) fn answer_intent(&mut self, caller: Option<Caller>, result: &Result<(), Failure>) {
-        if let Some(caller) = caller {
-            let answer = match result {
-                Ok(()) => Some(Ok(Reply::Done)),
-                Err(failure) if failure.status.is_retryable() => None,
-                Err(failure) => Some(Err(failure.clone())),
-            };
-            self.replace_answer(caller, answer);
+        let Some(Caller { client, serial }) = caller else { return };
+        let Some(session) = self.by_client.peek_mut(&client).map(Arc::make_mut) else { return };
+        let Ok(i) = session.search(serial) else { return };
+        if result.as_ref().is_err_and(|failure| failure.status.is_retryable()) {
+            session.answers.remove(i);
+            self.answers_count -= 1;
+        } else {
+            session.answers[i].1 = result.clone().map(|()| Reply::Done);
         }
     }
 

@@ -3,7 +3,7 @@
 //! The epoch grows with every change of the live workers. An old ring is kept as long as it places a file. A draining
 //! worker is live, but not in the current ring.
 
-use crate::files::{WorkerIncarnation, any_owner};
+use crate::files::WorkerIncarnation;
 use citius_wire::{Epoch, Failure, Member, Place, Ring, Status, WORKERS_MAX, WorkerId};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -192,8 +192,8 @@ impl Workers {
 
     /// Whether a worker that owns one of the first `blocks` blocks is gone.
     pub(crate) fn is_any_owner_gone(&self, epoch: Epoch, place: Place, blocks: u32) -> bool {
-        let retained = &self.rings[&epoch];
-        !retained.gone.is_empty() && any_owner(&retained.ring, place, blocks, |member| retained.gone[member])
+        let RetainedRing { ring, gone, .. } = &self.rings[&epoch];
+        !gone.is_empty() && (0..blocks).any(|index| ring.owner(place, index).is_none_or(|owner| gone[owner.member]))
     }
 
     /// An owner of one of the first `blocks` blocks that is gone, if all such owners may return with their memory.

@@ -22,7 +22,7 @@ use super::AttributeEntry;
 use crate::access::permissions::acl_in;
 use crate::command::Reply;
 use crate::files::WrittenFile;
-use crate::{Entries, InFlight, Metadata, Modes, State};
+use crate::{Entries, Metadata, Modes, State};
 use citius_wire::{
     ACL_NAMES, Acl, AttributeChange, Attributes, EntryKind, MountId, NamespacePath, STICKY, SYMLINK_MODE, Time,
     USER_ATTRIBUTE_PREFIX, lacks_rights,
@@ -178,16 +178,6 @@ impl Entries {
 
     fn has_public_root(&self, mount: MountId) -> bool {
         self.attributes(mount, "").is_none_or(AttributeEntry::is_public)
-    }
-}
-
-impl InFlight<'_> {
-    /// The path at which a file appears in its under-store.
-    pub fn destination_of_outgoing(self, outgoing: Outgoing<'_>) -> NamespacePath {
-        match outgoing {
-            Outgoing::Logged(file) => self.destination_of(file).0,
-            Outgoing::Provisional(_, path) => path.clone(),
-        }
     }
 }
 

@@ -155,17 +155,6 @@ impl Bucket {
         let highest = unstored.change_of(name).map_or(changed, |earlier| earlier.max(changed));
         unstored.names.insert(name.to_owned(), (self.last_change, highest));
     }
-
-    fn forget(&mut self, directory: &str, is_stored: impl Fn(&str, u64) -> bool) {
-        let Some(unstored) = self.directories.get_mut(directory) else { return };
-        unstored.names.retain(|name, (number, _)| !is_stored(name, *number));
-        if unstored.names.values().all(|(_, changed)| *changed == Changed::Stamp) {
-            unstored.last_urgent = 0;
-        }
-        if unstored.names.is_empty() {
-            self.directories.remove(directory);
-        }
-    }
 }
 
 impl Entries {
@@ -319,8 +308,14 @@ impl Entries {
     }
 
     fn forget_unstored(&mut self, mount: MountId, directory: &str, is_stored: impl Fn(&str, u64) -> bool) {
-        if let Some(bucket) = self.buckets.get_mut(&mount) {
-            bucket.forget(directory, is_stored);
+        let Some(bucket) = self.buckets.get_mut(&mount) else { return };
+        let Some(unstored) = bucket.directories.get_mut(directory) else { return };
+        unstored.names.retain(|name, (number, _)| !is_stored(name, *number));
+        if unstored.names.values().all(|(_, changed)| *changed == Changed::Stamp) {
+            unstored.last_urgent = 0;
+        }
+        if unstored.names.is_empty() {
+            bucket.directories.remove(directory);
         }
     }
 }

@@ -21,8 +21,8 @@ pub(crate) mod table;
 
 use crate::namespace::Inode;
 use citius_wire::{
-    Account, ClientId, Epoch, Expected, Failure, FileKey, Incarnation, MountId, Place, Ring, Status, WorkerId,
-    WriteType, units,
+    Account, ClientId, Epoch, Expected, Failure, FileKey, Incarnation, MountId, Place, Status, WorkerId, WriteType,
+    units,
 };
 use hashbrown::HashMap;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -281,9 +281,4 @@ impl WriteOutcomes {
         assert!(self.order.len() <= WRITE_OUTCOMES_MAX && self.order.len() == self.by_key.len());
         assert!(self.order.iter().all(|key| self.by_key.contains_key(key)));
     }
-}
-
-/// Whether the owner of any of the first `blocks` blocks satisfies `is_gone`, or a block has no owner.
-pub(crate) fn any_owner(ring: &Ring, place: Place, blocks: u32, is_gone: impl Fn(usize) -> bool) -> bool {
-    (0..blocks).any(|index| ring.owner(place, index).is_none_or(|owner| is_gone(owner.member)))
 }
