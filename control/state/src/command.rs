@@ -454,13 +454,6 @@ pub enum Effect {
         /// The ring that placed the blocks.
         ring: Arc<Ring>,
     },
-    /// A write was aborted, and its writer may not know yet.
-    Aborted {
-        /// The file.
-        file: FileKey,
-        /// The reason.
-        reason: AbortReason,
-    },
     /// An aborted write has left data in an under-store; see [`crate::State::orphaned_uploads`].
     OrphanedUpload(FileKey),
     /// The ring, the mounts, or pins and quotas changed; see [`crate::State::view_version`].

@@ -356,8 +356,6 @@ impl Leader {
             Effect::OrphanedUpload(_) => self.recovery_needed.notify_one(),
             Effect::Jobs => self.jobs_changed.notify_waiters(),
             Effect::View => self.update_mounts(None),
-            // The writer learns that its write was aborted when its next request fails.
-            Effect::Aborted { .. } => {}
         }
     }
 

@@ -228,8 +228,10 @@ fn a_file_is_lost_when_the_incarnation_of_an_owner_ends() {
     assert_eq!(fixture.seen("/file"), Seen::File(key(1)), "a lost file stays listed");
 
     fixture.done(Change::Create(overwrite(key(3), "/file", WriteType::MustCache, None)));
-    let (forgotten, _) =
-        dropped_and_aborted(&fixture.done(Change::Complete { file: key(3), length: 1, attributes: None, after: None }));
+    let (forgotten, _) = dropped_and_aborted(
+        &fixture.done(Change::Complete { file: key(3), length: 1, attributes: None, after: None }),
+        &fixture,
+    );
     assert_eq!((forgotten, is_lost(&fixture, 3)), (vec![key(1)], false), "a lost file can be overwritten");
 }
 
@@ -265,7 +267,7 @@ fn losing_the_publisher_aborts_writes_without_a_logged_intent() {
     fixture.done(intend(key(4)));
     fixture.file(key(5), "/5");
     let effects = fixture.done(register(1, 2));
-    let (_, aborted) = dropped_and_aborted(&effects);
+    let (_, aborted) = dropped_and_aborted(&effects, &fixture);
     assert_eq!(aborted, [1, 2, 3].map(|number| (key(number), AbortReason::WorkerLost)));
     assert!(effects.contains(&Effect::OrphanedUpload(key(2))));
     assert_eq!(fixture.state.orphaned_uploads().map(|(file, _)| file).collect::<Vec<_>>(), [key(2)]);

@@ -18,7 +18,7 @@ fn discarded_paths_show_what_the_bucket_has() {
     fixture.done(stage(key(4)));
 
     let effects = fixture.done(discard("/data/d"));
-    let (mut dropped, _) = dropped_and_aborted(&effects);
+    let (mut dropped, _) = dropped_and_aborted(&effects, &fixture);
     dropped.sort();
     assert_eq!(dropped, [key(1), key(2)]);
     assert!(effects.contains(&Effect::OrphanedUpload(key(4))));

@@ -347,15 +347,15 @@ fn seen(overlay: Overlay<'_>) -> Seen {
     }
 }
 
-/// The files whose blocks must be dropped, and the aborted writes with their reasons.
-fn dropped_and_aborted(effects: &[Effect]) -> (Vec<FileKey>, Vec<(FileKey, AbortReason)>) {
+/// The files whose blocks must be dropped, and those of them whose writes were aborted, with the reasons.
+fn dropped_and_aborted(effects: &[Effect], fixture: &Fixture) -> (Vec<FileKey>, Vec<(FileKey, AbortReason)>) {
     let mut forgotten = Vec::new();
     let mut aborted = Vec::new();
     for effect in effects {
-        match effect {
-            Effect::Forget { file, .. } => forgotten.push(*file),
-            Effect::Aborted { file, reason } => aborted.push((*file, *reason)),
-            _ => {}
+        let Effect::Forget { file, .. } = *effect else { continue };
+        forgotten.push(file);
+        if let Some(crate::WriteOutcome::Aborted(reason)) = fixture.state.write_outcomes.get(file) {
+            aborted.push((file, reason));
         }
     }
     (forgotten, aborted)

@@ -15,7 +15,7 @@ fn a_delete_aborts_writes_at_once_and_drops_files_when_it_is_done() {
     fixture.done(Change::Create(create(key(4), "/d/w", WriteType::CacheThrough)));
     fixture.done(stage(key(4)));
     let (intent, effects) = fixture.begun(delete("/d", true));
-    assert_eq!(dropped_and_aborted(&effects), (vec![key(4)], vec![(key(4), AbortReason::Deleted)]));
+    assert_eq!(dropped_and_aborted(&effects, &fixture), (vec![key(4)], vec![(key(4), AbortReason::Deleted)]));
     for (at, seen) in [("/d", Seen::Implied), ("/d/f", Seen::File(key(1))), ("/d/what/the/store/has", Seen::None)] {
         assert_eq!(fixture.seen(at), seen, "{at}");
         let at = citius_wire::NamespacePath::parse(at).unwrap();
@@ -24,7 +24,7 @@ fn a_delete_aborts_writes_at_once_and_drops_files_when_it_is_done() {
     let logged = fixture.state.intents.get(intent).unwrap();
     assert_eq!((logged.store_path.as_str(), logged.store_path_to.as_str(), logged.mount), ("d", "", ROOT));
 
-    let (mut forgotten, _) = dropped_and_aborted(&fixture.finish(intent, Ok(())));
+    let (mut forgotten, _) = dropped_and_aborted(&fixture.finish(intent, Ok(())), &fixture);
     forgotten.sort();
     assert_eq!(forgotten, [key(1), key(2)]);
     assert_eq!((fixture.seen("/d"), fixture.state.intents.iter().count()), (Seen::None, 0));
@@ -153,12 +153,12 @@ fn a_rename_replaces_an_existing_file() {
     fixture.file(key(2), "/b");
     assert_eq!(fixture.refused(rename("/a", "/b", false)), Status::AlreadyExists);
     let (intent, _) = fixture.begun(rename("/a", "/b", true));
-    assert_eq!(dropped_and_aborted(&fixture.finish(intent, Ok(()))), (vec![key(2)], vec![]));
+    assert_eq!(dropped_and_aborted(&fixture.finish(intent, Ok(())), &fixture), (vec![key(2)], vec![]));
     assert_eq!((fixture.seen("/a"), fixture.seen("/b")), (Seen::None, Seen::File(key(1))));
     // The moved file may exist only in the under-store. Then the state knows just the file that it replaces.
     let (intent, _) = fixture.begun(rename("/stored", "/b", true));
     assert!(!fixture.state.intents.get(intent).unwrap().moves_overlay_file);
-    assert_eq!(dropped_and_aborted(&fixture.finish(intent, Ok(()))), (vec![key(1)], vec![]));
+    assert_eq!(dropped_and_aborted(&fixture.finish(intent, Ok(())), &fixture), (vec![key(1)], vec![]));
     assert_eq!(fixture.seen("/b"), Seen::None);
     assert_eq!(fixture.state.tree().inode_count(), 2);
 }
@@ -171,7 +171,7 @@ fn renaming_a_directory_moves_its_files_and_aborts_its_writes() {
     fixture.done(Change::Create(create(key(3), "/d/sub/w", WriteType::CacheThrough)));
     fixture.done(Change::Create(create(key(4), "/e", WriteType::CacheThrough)));
     let (intent, effects) = fixture.begun(rename("/d", "/e", false));
-    let (_, mut aborted) = dropped_and_aborted(&effects);
+    let (_, mut aborted) = dropped_and_aborted(&effects, &fixture);
     aborted.sort_by_key(|(file, _)| *file);
     assert_eq!(aborted, [(key(3), AbortReason::Renamed), (key(4), AbortReason::Renamed)]);
     fixture.finish(intent, Ok(()));

@@ -95,7 +95,7 @@ fn a_path_has_one_writer_until_its_lease_expires() {
     assert_eq!(Vec::from_iter(fixture.state.claims()), std::slice::from_ref(&claim));
     let effects = fixture.apply(None, Change::ending(&claim).unwrap()).unwrap().effects;
     fixture.by(BOB, second(2)).unwrap();
-    assert_eq!(dropped_and_aborted(&effects), (vec![key(1)], vec![(key(1), AbortReason::LeaseExpired)]));
+    assert_eq!(dropped_and_aborted(&effects, &fixture), (vec![key(1)], vec![(key(1), AbortReason::LeaseExpired)]));
     assert!(effects.contains(&Effect::OrphanedUpload(key(1))));
     let late = fixture.state.check_claim(&claim).unwrap_err();
     assert_eq!(late.status, Status::Aborted);
@@ -112,7 +112,7 @@ fn a_must_cache_overwrite_becomes_visible_at_complete() {
     assert_eq!(fixture.seen("/f"), Seen::File(key(1)), "an aborted overwrite leaves the old file");
     fixture.done(Change::Create(overwrite(key(3), "/f", WriteType::MustCache, None)));
     let effects = fixture.done(Change::Complete { file: key(3), length: 1, attributes: None, after: None });
-    assert_eq!(dropped_and_aborted(&effects), (vec![key(1)], vec![]));
+    assert_eq!(dropped_and_aborted(&effects, &fixture), (vec![key(1)], vec![]));
     assert_eq!(fixture.seen("/f"), Seen::File(key(3)));
     assert!(fixture.state.files.by_key(key(1)).is_none());
 }
@@ -182,7 +182,7 @@ fn a_logged_intent_is_settled_and_not_aborted() {
     assert_eq!(fixture.refused(rename("/f", "/g", false)), Status::Unavailable);
     assert_eq!(fixture.refused(rename("/g", "/f", true)), Status::Unavailable);
     let effects = fixture.done(Change::PublishFailed { file: key(1) });
-    assert_eq!(dropped_and_aborted(&effects), (vec![key(1)], vec![(key(1), AbortReason::PublishFailed)]));
+    assert_eq!(dropped_and_aborted(&effects, &fixture), (vec![key(1)], vec![(key(1), AbortReason::PublishFailed)]));
     assert_eq!(fixture.state.orphaned_uploads().count(), 0, "the publisher has cleaned up before it reports a failure");
     assert_eq!(fixture.done(Change::PublishFailed { file: key(1) }), []);
     assert_eq!(fixture.refused(published(1)), Status::Aborted);

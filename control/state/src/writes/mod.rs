@@ -478,7 +478,6 @@ impl State {
         self.reservations.keep(&self.files, &self.namespace, slot, reason);
         self.files.remove(slot);
         self.effects.push(Effect::Forget { file: key, ring: self.workers.ring_at(epoch) });
-        self.effects.push(Effect::Aborted { file: key, reason });
         self.workers.unpin_ring(epoch);
         self.write_outcomes.record(key, WriteOutcome::Aborted(reason));
         self.namespace.relink(inode, |links| links.writer = None);
