@@ -12,7 +12,6 @@ use citius_wire::HandshakeLimiter;
 use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
-use crate::leader::Addresses;
 use crate::master::{bootstrap, root_spec, rpc_shared, service_config};
 use crate::member::Member;
 use crate::raft::Raft;
@@ -40,7 +39,7 @@ impl HostedMaster {
         Box::pin(async move {
             let service_config = service_config(&config, String::new());
             let listen_file = config.home.join(home::LISTEN_FILE);
-            let member = Member::new(raft, service_config, Addresses::default(), listen_file);
+            let member = Member::new(raft, service_config, listen_file);
             let mut term = None;
             if let Some(service) = member.new_service() {
                 bootstrap(&service, &config, root_spec(&config, "")?).await?;

@@ -445,6 +445,7 @@ pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> Servic
     ServiceConfig {
         audits_opens: config.audit.as_ref().is_some_and(|log| log.has_opens),
         home_root,
+        addresses: Addresses::default(),
         token: config.token.clone(),
         keyring: Keyring::new(&config.token, config.under_stores).into(),
         lease_ms: config.lease_ms,
@@ -561,7 +562,7 @@ async fn open_member(
     let addresses = Addresses { rpc: addresses.rpc.to_string(), http: addresses.http.to_string() };
     let listen_file = raft_dir.join(home::LISTEN_FILE);
     let member =
-        Member::new(raft, ServiceConfig { keyring, ..service_config(config, home_root) }, addresses, listen_file);
+        Member::new(raft, ServiceConfig { keyring, addresses, ..service_config(config, home_root) }, listen_file);
     let Some(service) = member.new_service() else { return Ok((member, None)) };
     let founded = if config.join.is_some() && !config.is_founder && !is_joining && member.is_alone() {
         let message = "this home holds a cluster of its own: leave out --join, or choose an empty home";

@@ -11,7 +11,7 @@ use crate::changes::{Intents, Settings};
 use crate::cluster::{Cluster, Masters};
 use crate::flusher::Flusher;
 use crate::jobs::Jobs;
-use crate::leader::{Addresses, Leader};
+use crate::leader::Leader;
 use crate::mounts::Mounts;
 use crate::namespace::{Reader, Resolver};
 use crate::view::DirectoryTimes;
@@ -36,20 +36,15 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    pub(crate) fn new(leader: Leader, addresses: Addresses) -> Arc<Self> {
+    pub(crate) fn new(leader: Leader) -> Arc<Self> {
         // The main service and the scratch service share one table of directory modification times, because the main
         // service serves the root of a scratch directory and the scratch service its children.
-        let (addresses, times) = (Arc::new(addresses), Arc::default());
-        let scratch = Self::assemble(leader.for_scratch(), &addresses, &times, None);
-        Self::assemble(leader, &addresses, &times, Some(scratch))
+        let times = Arc::default();
+        let scratch = Self::assemble(leader.for_scratch(), &times, None);
+        Self::assemble(leader, &times, Some(scratch))
     }
 
-    fn assemble(
-        leader: Leader,
-        addresses: &Arc<Addresses>,
-        times: &Arc<DirectoryTimes>,
-        scratch: Option<Arc<Self>>,
-    ) -> Arc<Self> {
+    fn assemble(leader: Leader, times: &Arc<DirectoryTimes>, scratch: Option<Arc<Self>>) -> Arc<Self> {
         let leader = Arc::new(leader);
         let resolver = Resolver::new(&leader, times);
         let reader = Reader::new(&leader, &resolver);
@@ -61,7 +56,7 @@ impl Service {
         let writes = Writes::new(&leader, &resolver, &reader, &access, &intents, &mounts, &flusher);
         let jobs = Jobs::new(&leader, &resolver, &reader, &access, &intents, &settings, &mounts);
         let masters = Masters::new(&leader, &resolver);
-        let cluster = Cluster::new(&leader, &resolver, &mounts, &flusher, &writes, &masters, addresses);
+        let cluster = Cluster::new(&leader, &resolver, &mounts, &flusher, &writes, &masters);
         Arc::new(Self {
             leader,
             resolver,

@@ -18,12 +18,11 @@ use citius_wire::{
 };
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
 
 use crate::callers::Peer;
-use crate::leader::{Addresses, Leader};
+use crate::leader::Leader;
 use crate::log::{Log, LogClock, StandbyState};
 use crate::master::service_config;
 use crate::service::Service;
@@ -94,13 +93,8 @@ impl Standby {
         let state = crate::raft::host::unblock(move || State::restore(&mut bytes.as_slice())).await?;
         let clock = snapshot.freshness.lock().clock;
         let own = Arc::new(StandbyState { state: RwLock::new(state), clock });
-        let leader = Leader::new(
-            Log::Standby(Arc::clone(&own)),
-            0,
-            service_config(&self.config, String::new()),
-            Handle::current(),
-        );
-        let service = Service::new(leader, Addresses::default());
+        let leader = Leader::new(Log::Standby(Arc::clone(&own)), 0, service_config(&self.config, String::new()));
+        let service = Service::new(leader);
         open_needed_mounts(&service.leader).await;
         // The mount table has the configured intervals by now, which it shows to clients.
         own.state.write().use_standby_intervals();

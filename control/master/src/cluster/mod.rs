@@ -28,7 +28,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::flusher::Flusher;
-use crate::leader::{Addresses, Leader};
+use crate::leader::Leader;
 use crate::mounts::Mounts;
 use crate::namespace::Resolver;
 use crate::part::part;
@@ -57,15 +57,7 @@ part! {
 part! {
     /// Registers workers, and reports on the whole cluster.
     pub(crate) struct Cluster {
-        uses {
-            leader: Leader,
-            resolver: Resolver,
-            mounts: Mounts,
-            flusher: Flusher,
-            writes: Writes,
-            masters: Masters,
-            addresses: Addresses,
-        }
+        uses { leader: Leader, resolver: Resolver, mounts: Mounts, flusher: Flusher, writes: Writes, masters: Masters }
         pub(crate) interfaces: Mutex<Interfaces>,
         pub(crate) activities: Mutex<Activities>,
         pub(crate) standbys: Arc<Standbys> = Standbys::new(leader),

@@ -75,6 +75,8 @@ pub(crate) struct ServiceConfig {
     pub(crate) http_calls: Arc<OnceLock<SharedPool>>,
     /// The URI of the folder that `HOME_ROOT` stands for.
     pub(crate) home_root: String,
+    /// The addresses on which this master listens. Empty in a standby.
+    pub(crate) addresses: Addresses,
     pub(crate) under_stores: Registry,
     pub(crate) fault: Option<FaultHook>,
 }
@@ -121,11 +123,11 @@ pub(crate) struct Leader {
 
 impl Leader {
     /// Creates the leader of a term. Call [`Self::open_mounts`] afterwards to open its mounts.
-    pub(crate) fn new(log: Log, term: u64, config: ServiceConfig, runtime: Handle) -> Self {
+    pub(crate) fn new(log: Log, term: u64, config: ServiceConfig) -> Self {
         Self {
             term,
             started: Instant::now(),
-            runtime,
+            runtime: Handle::current(),
             stores: Arc::new(MountTable::new(
                 config.under_stores,
                 config.home_root.clone(),

@@ -45,7 +45,7 @@ impl Leader {
             scope: Scope::Scratch,
             scratch: Arc::clone(&self.scratch),
             registry: Arc::clone(&self.registry),
-            ..Self::new(self.log.clone(), self.term, self.config.clone(), self.runtime.clone())
+            ..Self::new(self.log.clone(), self.term, self.config.clone())
         }
     }
 

@@ -27,10 +27,9 @@ use std::time::{Duration, Instant};
 use citius_wire::{
     Batch, LeaderHint, MastersOperation, MastersOutcome, Operation, Outcome, Serial, Target, Welcome, WorkerId,
 };
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::leader::{Addresses, Leader, RELEASE, ServiceConfig};
+use crate::leader::{Leader, RELEASE, ServiceConfig};
 use crate::log::Log;
 use crate::raft::Raft;
 use crate::rpc::RpcCounters;
@@ -48,7 +47,6 @@ pub(crate) struct Member {
     pub(crate) rpc: Arc<RpcCounters>,
     pub(crate) started: Instant,
     probe_stores: probe::ProbeStores,
-    addresses: Addresses,
     /// The file that records this master's listen address once the cluster has several masters. The other masters must
     /// find this one at the same address after a restart, even if the port was picked at random.
     listen_file: PathBuf,
@@ -70,19 +68,13 @@ pub(crate) struct Term {
 }
 
 impl Member {
-    pub(crate) fn new(
-        raft: Raft<StateMachine>,
-        config: ServiceConfig,
-        addresses: Addresses,
-        listen_file: PathBuf,
-    ) -> Arc<Self> {
+    pub(crate) fn new(raft: Raft<StateMachine>, config: ServiceConfig, listen_file: PathBuf) -> Arc<Self> {
         Arc::new(Self {
             raft,
             config,
             rpc: Arc::default(),
             started: Instant::now(),
             probe_stores: probe::ProbeStores::default(),
-            addresses,
             listen_file,
             is_usurper: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
@@ -147,8 +139,8 @@ impl Member {
     pub(crate) fn new_service(&self) -> Option<Arc<Service>> {
         let term = (*self.raft.leadership().borrow())?;
         self.raft.with_local_state(|machine| machine.state.set_learning_term(term));
-        let leader = Leader::new(Log::Raft(self.raft.for_term(term)), term, self.config.clone(), Handle::current());
-        Some(Service::new(leader, self.addresses.clone()))
+        let leader = Leader::new(Log::Raft(self.raft.for_term(term)), term, self.config.clone());
+        Some(Service::new(leader))
     }
 
     /// Starts to serve.
@@ -190,7 +182,7 @@ impl Member {
             if std::mem::replace(&mut members, self.master_addresses()) != members {
                 self.serving.send_modify(|_| {});
                 if members.len() > 1
-                    && let Err(error) = crate::home::write(&self.listen_file, &self.addresses.rpc)
+                    && let Err(error) = crate::home::write(&self.listen_file, &self.config.addresses.rpc)
                 {
                     tracing::warn!(%error, "cannot record the listen address; name it with --listen at the next start");
                 }
