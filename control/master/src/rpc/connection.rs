@@ -321,18 +321,10 @@ fn take_connection_slot(peer: &Arc<Peer>, shared: &Shared) -> Result<Permit, Fai
 async fn drain_input(stream: &mut impl Duplex) {
     /// How long, and how much, the peer may go on sending.
     const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-    const DRAIN_BYTES_MAX: usize = 16 << 20;
+    const DRAIN_BYTES_MAX: u64 = 16 << 20;
     let drain = async {
         stream.shutdown().await?;
-        let mut sink = vec![0; READ_BYTES];
-        let mut total = 0;
-        while total < DRAIN_BYTES_MAX {
-            match stream.read(&mut sink).await? {
-                0 => break,
-                count => total += count,
-            }
-        }
-        io::Result::Ok(())
+        tokio::io::copy(&mut stream.take(DRAIN_BYTES_MAX), &mut tokio::io::sink()).await
     };
     // The connection is closed whether or not this succeeds.
     drop(timeout(DRAIN_TIMEOUT, drain).await);
