@@ -23,6 +23,7 @@ use crate::changes::default_root::Creation;
 use crate::changes::intents::Actor;
 use crate::changes::on_files::sets_attributes;
 use crate::fault::FaultPoint;
+use crate::jobs::requests::JobAnswer;
 use crate::join::join_bounded;
 use crate::namespace::batch_cache::BatchCache;
 use crate::path_locks::{LockRequest, LockScope, ancestors};
@@ -150,15 +151,7 @@ impl Service {
             Class::Job => {
                 let mut results = Vec::new();
                 for item in group {
-                    let allowed = self.access.authorize(item.principal, &item.operation).await;
-                    let Operation::Job(operation) = item.operation else { unreachable!("it has this class") };
-                    results.push(match allowed {
-                        Ok(()) => {
-                            let answer = self.jobs.execute_job_operation(item.principal, item.caller, *operation);
-                            Box::pin(answer).await.and_then(|answer| self.job_outcome(item.principal, answer))
-                        }
-                        Err(refusal) => Err(refusal),
-                    });
+                    results.push(self.execute_job_operation(item).await);
                 }
                 results
             }
@@ -396,6 +389,16 @@ impl Service {
         // which is checked again when it is later applied to the bucket. This one cannot be deferred, so validate it
         // again with recent metadata.
         Box::pin(self.prepare_within(item, AgeLimit::Recent, batch_cache)).await
+    }
+
+    /// Executes an operation on jobs that locks no path.
+    async fn execute_job_operation(&self, item: Item<'_>) -> Result<Outcome, Failure> {
+        self.access.authorize(item.principal, &item.operation).await?;
+        let Operation::Job(operation) = item.operation else { unreachable!("it has this class") };
+        match Box::pin(self.jobs.execute_job_operation(item.principal, item.caller, *operation)).await? {
+            JobAnswer::Logged(reply) => self.outcome(item.principal, reply),
+            JobAnswer::Read(outcome) => Ok(Outcome::Job(Box::new(outcome))),
+        }
     }
 
     async fn change_mounts(&self, item: Item<'_>) -> Result<Outcome, Failure> {

@@ -3,18 +3,10 @@
 use citius_wire::{Failure, JobOutcome, Outcome};
 
 use crate::callers::Principal;
-use crate::jobs::requests::JobAnswer;
 use crate::service::Service;
 use crate::state::Reply;
 
 impl Service {
-    pub(super) fn job_outcome(&self, principal: &Principal, answer: JobAnswer) -> Result<Outcome, Failure> {
-        match answer {
-            JobAnswer::Logged(reply) => self.outcome(principal, reply),
-            JobAnswer::Read(outcome) => Ok(Outcome::Job(Box::new(outcome))),
-        }
-    }
-
     /// Converts a reply of the replicated state machine to the result for the client. For a retried request, `reply` is
     /// the recorded reply of the first attempt.
     pub(super) fn outcome(&self, principal: &Principal, reply: Reply) -> Result<Outcome, Failure> {

@@ -134,23 +134,21 @@ async fn settle_publications(service: &Arc<Service>, claimed: &Claimed) {
 
 async fn settle_publication(service: &Arc<Service>, write: UnfinishedWrite) -> ControlFlow<()> {
     let file = write.file;
-    let change = match settle_in_store(service, &write).await? {
-        Some(Settled::Published(token)) => {
-            let token = token.as_bytes().to_vec();
-            match service.writes.publish_done(file, token).await {
-                Ok(()) => tracing::info!(%file, "settled a publication whose worker is gone: the file was published"),
-                Err(failure) => tracing::warn!(%file, %failure, "cannot log a settled publication; retrying"),
-            }
-            return ControlFlow::Continue(());
-        }
-        Some(Settled::Absent | Settled::Unknowable) => Change::PublishFailed { file },
+    let (logged, outcome) = match settle_in_store(service, &write).await? {
         None => return ControlFlow::Continue(()),
+        Some(Settled::Published(token)) => {
+            (service.writes.publish_done(file, token.as_bytes().to_vec()).await, "the file was published")
+        }
+        Some(Settled::Absent | Settled::Unknowable) => {
+            let logged = service.leader.propose(None, Change::PublishFailed { file }).await;
+            service.writes.unlock_settled_attempts();
+            (logged.map(drop), "the write has failed")
+        }
     };
-    match service.leader.propose(None, change).await {
-        Ok(_) => tracing::info!(%file, "settled a publication whose worker is gone: the write has failed"),
+    match logged {
+        Ok(()) => tracing::info!(%file, "settled a publication whose worker is gone: {outcome}"),
         Err(failure) => tracing::warn!(%file, %failure, "cannot log a settled publication; retrying"),
     }
-    service.writes.unlock_settled_attempts();
     ControlFlow::Continue(())
 }
 
