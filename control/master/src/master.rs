@@ -30,10 +30,11 @@ use crate::member::transport::TcpTransport;
 use crate::member::{Member, Term, join};
 use crate::raft::Raft;
 use crate::rpc::RpcServer;
+use crate::schedule::spawn_until_stopped;
 use crate::service::Service;
 use crate::state::{Change, LOG_FORMAT, MountSpec};
 use crate::state_machine::StateMachine;
-use crate::stores::keyring::Keyring;
+use crate::stores::keyring::{Keyring, random};
 use crate::stores::table::{HOME_ROOT, folder_of, mount_spec, open_checked, resolve_home_root, store_spec};
 use crate::view::CACHE_BYTES_DEFAULT;
 use crate::{home, http, raft, rpc};
@@ -412,17 +413,6 @@ impl Master {
     }
 }
 
-pub(crate) fn spawn_until_stopped(stop: &watch::Sender<bool>, task: impl Future<Output = ()> + Send + 'static) {
-    let mut stopped = stop.subscribe();
-    tokio::spawn(async move {
-        tokio::select! {
-            biased;
-            _ = stopped.wait_for(|stop| *stop) => {}
-            () = task => {}
-        }
-    });
-}
-
 pub(crate) fn rpc_shared(
     config: &MasterConfig,
     member: &Arc<Member>,
@@ -455,6 +445,7 @@ pub(crate) fn service_config(config: &MasterConfig, home_root: String) -> Servic
     ServiceConfig {
         audits_opens: config.audit.as_ref().is_some_and(|log| log.has_opens),
         home_root,
+        addresses: Addresses::default(),
         token: config.token.clone(),
         keyring: Keyring::new(&config.token, config.under_stores).into(),
         lease_ms: config.lease_ms,
@@ -571,7 +562,7 @@ async fn open_member(
     let addresses = Addresses { rpc: addresses.rpc.to_string(), http: addresses.http.to_string() };
     let listen_file = raft_dir.join(home::LISTEN_FILE);
     let member =
-        Member::new(raft, ServiceConfig { keyring, ..service_config(config, home_root) }, addresses, listen_file);
+        Member::new(raft, ServiceConfig { keyring, addresses, ..service_config(config, home_root) }, listen_file);
     let Some(service) = member.new_service() else { return Ok((member, None)) };
     let founded = if config.join.is_some() && !config.is_founder && !is_joining && member.is_alone() {
         let message = "this home holds a cluster of its own: leave out --join, or choose an empty home";
@@ -643,14 +634,12 @@ pub(crate) async fn bootstrap(service: &Service, config: &MasterConfig, mut root
     }
     let store = store_spec(resolve_home_root(&root.uri, home_root), &root.options.0, root.read_only);
     open_checked(config.under_stores, &store, None).await.map_err(|failure| Error::Root { reason: failure.message })?;
-    let mut cluster = [0; 16];
-    let mut key = [0; 32];
-    getrandom::fill(&mut cluster).map_err(|error| Error::Random(error.to_string()))?;
-    getrandom::fill(&mut key).map_err(|error| Error::Random(error.to_string()))?;
+    let cluster = ClusterId(random().map_err(|failure| Error::Random(failure.message))?);
+    let key = MacKey(random().map_err(|failure| Error::Random(failure.message))?);
     let keyring = &service.leader.config.keyring;
     let sharing = keyring.share(&[]).map_err(Error::Refused)?;
     keyring.encrypt_options(&mut root.options).map_err(Error::Refused)?;
-    let init = Change::Init { cluster: ClusterId(cluster), keys: vec![MacKey(key)], root };
+    let init = Change::Init { cluster, keys: vec![key], root };
     let changes = [init].into_iter().chain(sharing).chain([Change::SetLogFormat(LOG_FORMAT)]);
     service.leader.propose_each(changes.collect()).await.map_err(Error::Refused)
 }
