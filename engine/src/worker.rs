@@ -8,7 +8,7 @@ use crate::agent::{
     SharedWorkerState, StandbyLink, WorkerStateConfig, report_wall_clock, run_access_checks, run_copier, run_persister,
 };
 use crate::cache::policy::{Eviction, TierChoice};
-use crate::cache::{Cache, Event, Phase, PinListing, PinState};
+use crate::cache::{Cache, Event, PinListing, PinState};
 use crate::error::{Error, Result};
 use crate::executor::ShardThread;
 use crate::io_queue::IoEngine;
@@ -337,10 +337,7 @@ impl Worker {
         for task in &self.tasks {
             task.abort();
         }
-        self.worker_state
-            .cache
-            .stop_devices(if self.keeper.is_some() { Phase::HandingOver } else { Phase::Ending })
-            .await;
+        self.worker_state.cache.stop_devices().await;
         stop_shards(&self.shards, self.threads).await;
         if let Some(path) = self.socket_path {
             // If another process has replaced the socket, that process will bind its own again.

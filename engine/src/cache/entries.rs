@@ -86,7 +86,8 @@ pub(super) struct Entry {
     pub(super) has_unstored_bytes: bool,
     /// Whether it is in memory, and its block has a file on a device, or is getting one. [`Entries`] sets this.
     pub(super) is_also_on_device: bool,
-    /// Whether it is an early copy on a device: see `write_behind`. [`Entries`] clears this when its block leaves memory.
+    /// Whether it is an *early copy*: a file whose block has never left memory, and that counts towards no quota.
+    /// [`Entries`] clears this.
     pub(super) is_early: bool,
     /// When it is copied from memory to a device if it has unstored bytes, and how often that time has come.
     pub(super) copy_at_ms: u64,
@@ -119,12 +120,8 @@ impl Entry {
 
     /// The rules whose use it counts for.
     pub(super) fn counted_rules(&self) -> &[usize] {
-        if self.is_spare() || self.is_duplicate_pin() { &[] } else { &self.rules }
-    }
-
-    /// Whether it only borrows its space, because another worker or tier has the block.
-    pub(super) fn is_spare(&self) -> bool {
-        self.is_extra || self.is_early && !self.is_pinned
+        let is_duplicate = self.is_early && !self.is_pinned || self.is_duplicate_pin();
+        if self.is_extra || is_duplicate { &[] } else { &self.rules }
     }
 
     /// A pinned block is meant to be in memory and on a device. Only its file counts then.
@@ -225,8 +222,8 @@ struct Space {
     totals: Totals,
     policy: Box<dyn Policy>,
     first_victims: BTreeMap<EntryId, FirstVictim>,
-    /// The spare copies that are possible victims, by [`Entry::used_at`]. The policy knows no spare copies.
-    spares: BTreeSet<(u64, EntryId)>,
+    /// The extra copies that are possible victims, by [`Entry::used_at`]. The policy knows no extra copies.
+    extras: BTreeSet<(u64, EntryId)>,
 }
 
 /// A copy that goes before the victims of the policy.
@@ -289,8 +286,8 @@ fn is_ready_to_copy(entry: &Entry) -> bool {
     is_at_rest && is_own && entry.has_unstored_bytes && entry.can_be_stored()
 }
 
-fn is_spare_victim(entry: &Entry) -> bool {
-    can_be_victim(entry) && !entry.is_held && entry.is_spare()
+fn is_extra_victim(entry: &Entry) -> bool {
+    can_be_victim(entry) && !entry.is_held && entry.is_extra
 }
 
 fn can_be_victim(entry: &Entry) -> bool {
@@ -320,7 +317,7 @@ impl Entries {
             totals: Totals::default(),
             policy: eviction.build(bytes),
             first_victims: BTreeMap::new(),
-            spares: BTreeSet::new(),
+            extras: BTreeSet::new(),
         };
         Self { spaces: spaces.map(space).collect(), ..Self::default() }
     }
@@ -534,7 +531,7 @@ impl Entries {
                 return Some(id);
             }
         }
-        if let Some((_, id)) = self.spaces[space].spares.first() {
+        if let Some((_, id)) = self.spaces[space].extras.first() {
             return Some(*id);
         }
         self.spaces[space].policy.evict(&|id| !self.by_id[&EntryId(id)].is_held).map(EntryId)
@@ -643,8 +640,8 @@ impl Entries {
             if can_become_idle(entry) {
                 set_member(&mut self.by_idle_time, (entry.idle_from_ms, id), sign > 0);
             }
-            if is_spare_victim(entry) {
-                set_member(&mut space.spares, (entry.used_at, id), sign > 0);
+            if is_extra_victim(entry) {
+                set_member(&mut space.extras, (entry.used_at, id), sign > 0);
             }
             if can_lose_pin(entry) {
                 set_member(&mut self.pins_by_age, (entry.pinned_at, id), sign > 0);
@@ -656,7 +653,7 @@ impl Entries {
                 set_member(&mut self.pinned, (entry.has_unstored_bytes, entry.used_at, id), sign > 0);
             }
         }
-        match [old, new].map(|entry| entry.filter(|entry| can_be_victim(entry) && !entry.is_spare())) {
+        match [old, new].map(|entry| entry.filter(|entry| can_be_victim(entry) && !entry.is_extra)) {
             [None, Some(new)] => {
                 space.policy.insert(Item { id: id.0, key: key_hash::of_block(new.block), bytes: new.size.bytes });
             }
@@ -683,8 +680,8 @@ impl Entries {
             assert_eq!(entry.is_also_on_device, self.is_also_on_device(entry));
             assert_eq!(self.pins_by_age.contains(&(entry.pinned_at, *id)), can_lose_pin(entry));
             assert_eq!(self.by_idle_time.contains(&(entry.idle_from_ms, *id)), can_become_idle(entry));
-            let spares = &self.spaces[space_of(entry.location)].spares;
-            assert_eq!(spares.contains(&(entry.used_at, *id)), is_spare_victim(entry));
+            let extras = &self.spaces[space_of(entry.location)].extras;
+            assert_eq!(extras.contains(&(entry.used_at, *id)), is_extra_victim(entry));
             if entry.stored_on().is_some() {
                 assert_eq!(self.stored(entry.block).map(|(first, _)| first), Some(*id), "one file for each block");
             }

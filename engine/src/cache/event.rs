@@ -1,6 +1,5 @@
 //! The events that the cache handles, and the commands that it answers with.
 
-use super::Phase;
 use citius_wire::{BlockId, CacheRule, Erasure, FileKey, MountId, is_at_or_below};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -258,7 +257,7 @@ pub(crate) enum Event {
         now_ms: u64,
     },
     /// The worker stops, so all copies to devices are due. Repeat it until [`Cache::is_flushed`](super::Cache::is_flushed).
-    Stopping(Phase),
+    Stopping,
 }
 
 /// Something to do.

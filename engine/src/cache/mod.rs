@@ -71,7 +71,6 @@ pub(crate) use heat::{DeviceRead, Heat};
 pub use pin_schedule::{PinRound, PinSchedule};
 pub(crate) use prediction::{Access, AccessKind, Predictor, Reads, Sampler};
 pub(crate) use scratch::ScratchRoom;
-pub(crate) use write_behind::Phase;
 
 use citius_wire::{BlockId, FileKey, MountId, RuleUsage};
 use entries::{Entries, Entry, FirstVictim, Location, State};
@@ -116,7 +115,7 @@ pub(crate) struct Cache {
     tiers: Tiers,
     preloaded: Preloaded,
     other_keys: OtherKeys,
-    phase: Phase,
+    is_stopping: bool,
     now_ms: u64,
     /// Number of events so far, which orders the uses of blocks.
     events: u64,
@@ -172,7 +171,7 @@ impl Cache {
             tiers: Tiers::new(config),
             preloaded: Preloaded::new(),
             other_keys: OtherKeys::new(),
-            phase: Phase::Running,
+            is_stopping: false,
             now_ms: 0,
             events: 0,
             commands: Vec::new(),
@@ -237,7 +236,10 @@ impl Cache {
                 self.entries.confirm_version(id);
             }
             Event::Loaded(id, file) => self.finish_load(id, &file),
-            Event::Read(id) => self.touch(id),
+            Event::Read(id) => {
+                self.touch(id);
+                self.note_read(id);
+            }
             Event::Held(id, true) => self.entries.update(id, |entry| entry.is_held = true),
             Event::Held(id, false) => {
                 self.entries.update(id, |entry| entry.is_held = false);
@@ -278,8 +280,8 @@ impl Cache {
                 self.tick_tiers();
                 self.write_behind();
             }
-            Event::Stopping(phase) => {
-                self.begin_stop(phase);
+            Event::Stopping => {
+                self.is_stopping = true;
                 self.write_behind();
             }
         }

@@ -558,15 +558,14 @@ impl Simulation {
 
     /// Stops the worker, whose copies must come to an end.
     fn stop(&mut self) {
-        let phase = if self.random.one_in(2) { Phase::Ending } else { Phase::HandingOver };
-        self.send(Event::Stopping(phase));
+        self.send(Event::Stopping);
         for count in 0.. {
             assert!(count < 10_000, "the copies do not end");
             if self.carry_out().is_none() {
                 if self.cache.is_flushed() {
                     break;
                 }
-                self.send(Event::Stopping(phase));
+                self.send(Event::Stopping);
             }
         }
         self.finish();
@@ -601,12 +600,14 @@ impl Simulation {
             };
             let blocks = model.blocks.iter().filter(counts);
             let blocks = blocks.map(|(_, block)| (block.name, block.pages * PAGE, block.retention == Retention::Kept));
-            let files = model.files.iter().filter(|(id, _)| !self.cache.entries.get(**id).unwrap().is_spare());
+            let files =
+                model.files.iter().filter(|(id, _)| !self.cache.entries.get(**id).unwrap().counted_rules().is_empty());
             let all = blocks.chain(files.map(|(_, file)| (file.name, file.bytes, false)));
             let copies: Vec<_> = all.filter(|copy| copy.0.directory().starts_with(&rule.path)).collect();
             let top = FilePath::new(rule.mount, &rule.path);
             let evictable = self.cache.entries.within(&top);
-            let evictable = evictable.filter(|entry| entry.class() == Class::Evictable && !entry.is_spare());
+            let evictable =
+                evictable.filter(|entry| entry.class() == Class::Evictable && !entry.counted_rules().is_empty());
             let left_out: u64 = evictable.filter(|_| rule.quota_bytes.is_none()).map(|entry| entry.size.bytes).sum();
             assert_eq!(usage.used_bytes + left_out, copies.iter().map(|copy| copy.1).sum::<u64>());
             assert!(within(copies, rule.quota_bytes.unwrap_or(u64::MAX)), "{rule:?} is exceeded");

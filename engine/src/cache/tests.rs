@@ -651,21 +651,60 @@ fn blocks_are_copied_to_a_device_in_the_background_and_then_evicted_for_free() {
     assert_eq!(([1, 5, 6].map(|key| rig.locations(key)), rig.stores), ([[Location::Device(0)]; 3].map(Vec::from), 3));
 }
 
+/// Regression: a full device took a block only when it left memory, so a crash lost all that a later job had read.
 #[test]
-fn early_copies_cost_no_other_block_its_place() {
+fn a_full_device_makes_room_for_the_blocks_in_memory() {
     for eviction in Eviction::ALL {
-        let mut rig = Rig::with_policy(eviction, 4 * 64 + 32, &[4 * 64 + 32]);
+        let mut rig = Rig::with_policy(eviction, 2 * 64 + 32, &[4 * 64 + 32]);
         for key in 0..8 {
             rig.scan(key..key + 1);
-            rig.send([Event::Tick { now_ms: u64::from(key + 1) * 3_600_000 }]);
+            rig.send([Event::Tick { now_ms: u64::from(key + 1) * DELAY_MS }]);
+            assert_eq!(rig.locations(key), [MEMORY, Location::Device(0)], "{eviction}");
         }
-        assert!((0..8).all(|key| rig.locations(key).len() == 1), "{eviction}");
+        assert_eq!(rig.stores, 8, "{eviction}");
     }
+}
+
+#[test]
+fn reads_in_memory_keep_the_file_of_their_block() {
+    for eviction in Eviction::ALL {
+        let mut rig = Rig::with_policy(eviction, 2048, &[4 * 64 + 32]);
+        rig.load(0, "hot");
+        for key in 1..12 {
+            rig.send([Event::Tick { now_ms: u64::from(key) * DELAY_MS }, Event::Read(EntryId(1))]);
+            assert_eq!(rig.locations(0), [MEMORY, Location::Device(0)], "{eviction}");
+            rig.scan(key..key + 1);
+        }
+        assert_eq!(rig.stores, 11, "{eviction}");
+    }
+}
+
+#[test]
+fn a_block_whose_file_was_evicted_gets_another_only_after_a_read() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut rig = Rig::new(4 * 64 + 32, &[2 * 64 + 32]);
+    rig.scan(0..4);
+    (1..5).for_each(|hour| rig.send([Event::Tick { now_ms: hour * HOUR_MS }]));
+    assert_eq!(([0, 1, 2, 3].map(|key| rig.locations(key).len()), rig.stores), ([1, 1, 2, 2], 4));
+    rig.send([Event::Read(EntryId(2)), Event::Tick { now_ms: 5 * HOUR_MS }]);
+    rig.scan(4..5);
+    assert_eq!(([0, 1, 2, 3].map(|key| rig.locations(key).len()), rig.stores), ([0, 2, 1, 2], 5));
+
+    let mut stores = Vec::new();
+    for hour in 6..100 {
+        rig.send((2..=5).map(|id| Event::Read(EntryId(id))).chain([Event::Tick { now_ms: hour * HOUR_MS }]));
+        stores.push(rig.stores);
+    }
+    assert_eq!(stores[50], rig.stores, "blocks that take turns on a small device stop doing so");
+}
+
+#[test]
+fn a_quota_counts_a_block_and_its_early_copy_once() {
     let mut rig = Rig::new(1024, &[1024]);
     rig.send([rule("scan", false, Some(2 * BLOCK))]);
     rig.scan(0..2);
     rig.send([Event::Tick { now_ms: DELAY_MS }]);
-    assert_eq!([0, 1].map(|key| rig.locations(key).len()), [2, 2], "a quota counts them once");
+    assert_eq!([0, 1].map(|key| rig.locations(key).len()), [2, 2]);
     rig.scan(2..3);
     assert_eq!([0, 1].map(|key| rig.locations(key).len()), [0, 2]);
 }
@@ -679,14 +718,12 @@ fn a_block_that_keeps_growing_is_written_a_few_times() {
 }
 
 #[test]
-fn a_stop_copies_at_once_and_displaces_older_blocks_if_the_memory_is_lost() {
-    for (phase, expected) in [(Phase::HandingOver, [1, 1, 2, 1]), (Phase::Ending, [0, 1, 2, 2])] {
-        let mut rig = Rig::new(2 * 64 + 32, &[3 * 64 + 32]);
-        rig.scan(0..4);
-        rig.send([Event::Stopping(phase)]);
-        assert!(rig.cache.is_flushed());
-        assert_eq!([0, 1, 2, 3].map(|key| rig.locations(key).len()), expected, "{phase:?}");
-    }
+fn a_stop_copies_at_once_and_displaces_older_blocks() {
+    let mut rig = Rig::new(2 * 64 + 32, &[3 * 64 + 32]);
+    rig.scan(0..4);
+    rig.send([Event::Stopping]);
+    assert!(rig.cache.is_flushed());
+    assert_eq!([0, 1, 2, 3].map(|key| rig.locations(key).len()), [0, 1, 2, 2]);
 }
 
 #[test]

@@ -151,14 +151,6 @@ impl Cache {
         self.devices_below(entry).next().is_some()
     }
 
-    /// Whether a copy can get a file without any other leaving the last tier.
-    pub(super) fn has_free_space_below(&self, entry: &Entry) -> bool {
-        self.devices_below(entry).any(|(number, device)| {
-            self.has_space(number, file_bytes(entry) + self.headroom(device.limit_bytes, device.tier + 1))
-                && self.entries.device(number).files < DEVICE_FILES_MAX
-        })
-    }
-
     /// Chooses a device in the best tier: by the hash of the block and in proportion to capacity, so that a policy sees
     /// a block return; but a device with free space before one without.
     pub(super) fn choose_device(&self, entry: &Entry) -> Option<usize> {
@@ -187,7 +179,7 @@ impl Cache {
         let stored_on = || self.entries.stored(entry.block).and_then(|(_, file)| file.stored_on());
         let gains =
             |tier| entry.has_unstored_bytes || stored_on().is_some_and(|old| self.tiers.devices[old].tier > tier);
-        if !entry.can_be_stored() || entry.is_extra || !best_tier.is_some_and(gains) {
+        if !entry.can_be_stored() || entry.is_extra || entry.is_declined() || !best_tier.is_some_and(gains) {
             return self.discard(id);
         }
         let below = self.tiers.below(entry.location);
@@ -206,7 +198,11 @@ impl Cache {
                 self.entries.update(id, |entry| entry.state = State::Evicting);
                 self.commands.push(Command::Evict { shard, id });
             }
-            Location::Device(_) => self.remove(id),
+            Location::Device(_) => {
+                let block = entry.block;
+                self.remove(id);
+                self.decline(block);
+            }
         }
     }
 

@@ -1,15 +1,17 @@
 //! Copies blocks from memory to a device in the background, so that they outlast the process.
 //!
-//! Such an *early copy* only borrows free space. While its block is in memory, it is the first victim of its device,
-//! counts towards no quota, and is unknown to the policy. The tiers together therefore hold as many different blocks as
-//! they would without early copies. Only pinned blocks, and those of a worker that stops, displace others.
+//! The policy of the device makes room for such a copy, and learns of the reads in memory too. A full device therefore
+//! has the blocks of the memory in place of colder ones. If the policy evicts the file of a block in memory, the block is
+//! *declined*: it gets no other file until it is read again. Otherwise the policy would count a read that did not happen,
+//! and a device that is smaller than the memory would never stop writing.
 //!
 //! A file is immutable, so a block that grows is written again. Its delay doubles with each attempt, which keeps the
 //! number of writes logarithmic in the time for which it grows.
 
 use super::Cache;
-use super::entries::Entry;
+use super::entries::{Entry, Location};
 use super::event::EntryId;
+use citius_wire::BlockId;
 
 /// The time from a block's first new bytes to its first copy. Most blocks are complete by then.
 pub(super) const DELAY_MS: u64 = 1_000;
@@ -22,14 +24,15 @@ const VISITS_MAX: usize = 256;
 /// The time of a copy that is not going to be made.
 const NEVER_MS: u64 = u64::MAX;
 
-/// Whether the worker goes on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
-    Running,
-    /// It stops, and a keeper holds its memory for the next worker.
-    HandingOver,
-    /// It stops, and its memory is lost.
-    Ending,
+impl Entry {
+    /// Whether it is to get no file, because a device has evicted its last one or the worker stops.
+    pub(super) fn is_declined(&self) -> bool {
+        self.copy_at_ms == NEVER_MS && !self.is_pinned && self.is_only_in_memory()
+    }
+
+    fn is_only_in_memory(&self) -> bool {
+        matches!(self.location, Location::Memory { .. }) && !self.is_also_on_device
+    }
 }
 
 impl Cache {
@@ -40,21 +43,34 @@ impl Cache {
 
     /// When to copy a block that has bytes to store from now on.
     pub(super) fn copy_time_ms(&self, attempts: u8) -> u64 {
-        if self.phase == Phase::Running { self.now_ms + (DELAY_MS << attempts.min(DOUBLINGS_MAX)) } else { NEVER_MS }
+        if self.is_stopping { NEVER_MS } else { self.now_ms + (DELAY_MS << attempts.min(DOUBLINGS_MAX)) }
     }
 
     /// Notes that a block has got bytes that no device has.
     pub(super) fn note_filled(&mut self, id: EntryId) {
-        let Some(entry) = self.entries.get(id).filter(|entry| !entry.has_unstored_bytes) else { return };
+        let has_no_copy_time = |entry: &&Entry| !entry.has_unstored_bytes || entry.is_declined();
+        let Some(entry) = self.entries.get(id).filter(has_no_copy_time) else { return };
         let copy_at_ms = if entry.is_pinned { 0 } else { self.copy_time_ms(entry.copy_attempts) };
         self.entries.update(id, |entry| (entry.has_unstored_bytes, entry.copy_at_ms) = (true, copy_at_ms));
     }
 
-    pub(super) fn begin_stop(&mut self, phase: Phase) {
-        if std::mem::replace(&mut self.phase, phase) != phase && phase == Phase::Ending {
-            for id in self.entries.select(|entry| entry.is_early) {
-                self.entries.update(id, |entry| entry.is_early = false);
+    /// Passes on a read in memory to the file of that block. A declined block gets a limited number of further chances.
+    pub(super) fn note_read(&mut self, id: EntryId) {
+        let Some(entry) = self.entries.get(id) else { return };
+        if entry.is_also_on_device {
+            if let Some(file) = self.stored(entry.block) {
+                self.touch(file);
             }
+        } else if entry.is_declined() && entry.copy_attempts < DOUBLINGS_MAX {
+            self.note_filled(id);
+        }
+    }
+
+    /// Notes that the file of a block was evicted.
+    pub(super) fn decline(&mut self, block: BlockId) {
+        let unstored = self.entries.of_block(block).filter(|(_, entry)| entry.is_only_in_memory());
+        for id in Vec::from_iter(unstored.map(|(id, _)| id)) {
+            self.entries.update(id, |entry| entry.copy_at_ms = NEVER_MS);
         }
     }
 
@@ -62,11 +78,10 @@ impl Cache {
     pub(super) fn write_behind(&mut self) {
         for _ in 0..VISITS_MAX {
             let Some((id, entry)) = self.next_to_copy().filter(|_| !self.tiers.has_waiting_victims()) else { return };
-            let is_early = !entry.is_pinned && self.phase != Phase::Ending;
+            let is_early = !entry.is_pinned;
             let is_current = self.entries.version_at(&entry.file) == Some(entry.block.file);
             let copy_at_ms = self.copy_time_ms(entry.copy_attempts.saturating_add(1));
             if is_current
-                && (!is_early || self.has_free_space_below(entry))
                 && let Some(device) = self.choose_device(entry)
                 && !(self.tiers.moves_to(device) < COPIES_MAX && self.start_move(id, device, is_early))
             {
@@ -79,7 +94,7 @@ impl Cache {
     }
 
     fn next_to_copy(&self) -> Option<(EntryId, &Entry)> {
-        let until_ms = if self.phase == Phase::Running { self.now_ms } else { NEVER_MS - 1 };
+        let until_ms = if self.is_stopping { NEVER_MS - 1 } else { self.now_ms };
         let mut due = self.entries.unstored().take_while(|(_, entry)| entry.copy_at_ms <= until_ms);
         due.find(|(id, _)| !self.tiers.is_source(*id))
     }

@@ -11,8 +11,7 @@ use super::{ShardInbox, ShardMessage};
 use crate::agent::HeldBlock;
 use crate::cache::policy::{Eviction, TierChoice};
 use crate::cache::{
-    Cache, CacheConfig, Command, DeviceLimits, DeviceRead, EntryId, Event, FilePath, Heat, Phase, Purpose, Refusal,
-    Ticket,
+    Cache, CacheConfig, Command, DeviceLimits, DeviceRead, EntryId, Event, FilePath, Heat, Purpose, Refusal, Ticket,
 };
 use crate::error::{Error, Result};
 use crate::tier::disk::{BlockFile, Device, DeviceConfig, DiskError, Folder, Job, Piece, Record, Store, TierConfig};
@@ -258,12 +257,12 @@ impl SharedCache {
     }
 
     /// Copies the blocks in memory to the devices, lets those finish their jobs, and releases their folders.
-    pub(crate) async fn stop_devices(self: &Arc<Self>, phase: Phase) {
+    pub(crate) async fn stop_devices(self: &Arc<Self>) {
         let flush = async {
-            self.send([Event::Stopping(phase)]);
+            self.send([Event::Stopping]);
             while !self.ask(Cache::is_flushed) {
                 tokio::time::sleep(FLUSH_INTERVAL).await;
-                self.send([Event::Stopping(phase)]);
+                self.send([Event::Stopping]);
             }
         };
         if self.has_devices() && tokio::time::timeout(FLUSH_TIMEOUT, flush).await.is_err() {

@@ -125,7 +125,6 @@ fn blocks_move_down_under_pressure_and_up_when_read() {
     let rig = Rig::new(8, &[7, 64], &[FILE_BYTES; 12]);
     rig.load(0..12);
     (0..3).for_each(|file| rig.wait_until_only_in(file, "hdd"));
-    rig.wait_until_only_in(8, "ssd");
     let memory_bytes = |file| rig.resident(file).unwrap().memory_bytes as usize;
     assert_eq!((0..3).map(|_| rig.read(0, ReadMode::NoCache)).sum::<u64>(), 0);
     assert_eq!((rig.read(1, ReadMode::Cache), memory_bytes(0), memory_bytes(1)), (0, 0, 0));

@@ -242,6 +242,11 @@ impl Cluster {
     pub fn capacity_bytes(&self) -> u64 {
         self.tiers.iter().map(|tier| tier.capacity_bytes).sum()
     }
+
+    /// The bytes of files without a pin that all live workers can hold. Disks also have the blocks that are in memory.
+    pub fn room_bytes(&self) -> u64 {
+        self.memory_bytes().max(self.capacity_bytes() - self.memory_bytes())
+    }
 }
 
 fn sum_tiers(workers: &[WorkerInfo]) -> Vec<Tier> {
