@@ -11,7 +11,7 @@ pub const KEY_LIST_BYTES_MAX: usize = 16 << 20;
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 const UTF16_BOMS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
 
-/// Reads a file of settings, without a byte order mark, and with LF for each CRLF.
+/// Reads a file of settings, without a byte order mark, and with LF for each CRLF, or for each CR if it has no LF.
 ///
 /// # Errors
 /// That of the file; `FileTooLarge` beyond [`SETTINGS_BYTES_MAX`]; `InvalidData` if it is not UTF-8. None quotes the file.
@@ -35,6 +35,9 @@ fn read(file: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     }
     if UTF16_BOMS.iter().any(|mark| bytes.starts_with(mark)) {
         return Err(wrong_encoding("it is in UTF-16"));
+    }
+    if !bytes.contains(&b'\n') {
+        bytes.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
     }
     let mut text = Vec::with_capacity(bytes.len());
     for line in bytes.split_inclusive(|byte| *byte == b'\n') {
@@ -67,6 +70,7 @@ mod tests {
     #[test]
     fn the_way_of_saving_changes_nothing_or_is_named() {
         assert_eq!(read_settings("\u{feff}a\r\n\u{feff}b\n".as_bytes()).unwrap(), "a\nb\n");
+        assert_eq!([&b"a\rb\r"[..], b"a\rb\n"].map(|file| read_settings(file).unwrap()), ["a\nb\n", "a\rb\n"]);
         assert!(read_key_list(&b"\xff\xfea\0"[..]).unwrap_err().to_string().contains("UTF-16"));
         assert!(read_settings(&b"# \xe9"[..]).unwrap_err().to_string().contains("not text in UTF-8"));
         assert_eq!(read_key_list(&b"# \xe9"[..]).unwrap(), b"# \xe9");

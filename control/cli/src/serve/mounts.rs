@@ -158,7 +158,10 @@ fn parse_option(text: &str) -> Result<(String, Secret), CliError> {
             let content = std::fs::File::open(expand_home(file.as_ref())).and_then(read_settings).map(Secret::from);
             let content =
                 content.map_err(|error| CliError::usage(format!("cannot read {file} for --option {key}: {error}")))?;
-            content.expose().trim_end().into()
+            match content.expose().trim_end() {
+                "" => return Err(CliError::usage(format!("cannot use {file} for --option {key}: the file is empty"))),
+                value => value.into(),
+            }
         }
         None => value.into(),
     };
@@ -371,6 +374,16 @@ mod tests {
         let error = mounts(&[&twice[..], &["--option", "K=hunter2"]].concat()).unwrap_err();
         assert!(error.message().contains("duplicate --option K") && !error.message().contains("hunter2"));
         assert!(!parse_option("hunter2").unwrap_err().message().contains("hunter2"));
+    }
+
+    #[test]
+    fn an_empty_file_is_no_value() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for content in ["", "\r\n", "\u{feff}"] {
+            std::fs::write(&file, content).unwrap();
+            let error = parse_option(&format!("key=@{}", file.path().display())).unwrap_err();
+            assert!(error.message().ends_with("for --option key: the file is empty"), "{content:?}");
+        }
     }
 
     #[test]
