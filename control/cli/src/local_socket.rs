@@ -12,9 +12,7 @@
 //! how a stop has ended.
 
 use crate::error::CliError;
-use rustix::io::Errno;
 use rustix::net::sockopt::socket_peercred;
-use rustix::net::{RecvFlags, recv};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs::{File, Permissions};
@@ -25,6 +23,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::{Notify, watch};
 
 const NAME: &str = "local.sock";
@@ -191,9 +190,12 @@ impl Connection {
         })
     }
 
-    /// Whether the process has stopped or died.
-    pub(crate) fn has_ended(&self) -> bool {
-        recv(self.stream.get_ref(), &mut [0], RecvFlags::PEEK | RecvFlags::DONTWAIT) != Err(Errno::AGAIN)
+    /// Returns a future that keeps the process in use until that has stopped or died. Must be called on a tokio runtime.
+    pub(crate) fn into_end(self) -> io::Result<impl Future<Output = ()>> {
+        self.stream.get_ref().set_nonblocking(true)?;
+        let mut stream = tokio::net::UnixStream::from_std(self.stream.into_inner())?;
+        // After the greeting, the process sends only its outcome.
+        Ok(async move { drop(stream.read_u8().await) })
     }
 
     /// Stops the process, waits for its exit, and returns its result.

@@ -206,6 +206,49 @@ def test_results_are_equal_and_a_second_run_fetches_nothing(shell, store, watch,
     check_program(shell, store, watch, library, *PROGRAMS[library])
 
 
+@pytest.mark.parametrize("imports", ["polars", "pyarrow.fs, deltalake"])
+def test_pyarrow_and_children_are_cached_beside_a_library_on_object_store(shell, store, watch, imports):
+    read = f"""
+import {imports}, pandas, subprocess
+print(pandas.read_parquet(url + "t").n.sum(), flush=True)
+subprocess.run([sys.executable, "-c", {PRELUDE + "print(get('t/part=c/0.parquet')[0])"!r}], check=True)
+"""
+    check_program(shell, store, watch, "pyarrow-" + imports[:6], PROGRAMS["pyarrow"][0], read + PROGRAMS["pyarrow"][1])
+
+
+def test_a_run_inside_a_run_reaches_the_bucket_and_shares_the_cache(shell):
+    output_of(shell.run_directly("put('f', b'one')"))
+    inner = shell.command(sys.executable, "-c", PRELUDE + "get('f')")
+    for saved_bytes, before in [(0, ""), (3, "import polars\n")]:
+        result = shell.run(f"{before}import subprocess; subprocess.run({inner}, stderr=1, check=True)")
+        totals = json.loads(output_of(result))
+        assert (totals["read_bytes"], totals["saved_bytes"], totals["uncached_reads"]) == (3, saved_bytes, 0)
+
+
+def test_a_full_disk_tier_takes_what_a_later_job_reads(shell, watch):
+    shell.variables["CITIUS_DISK"] = "16MiB"
+    output_of(shell.run_directly("for n in range(10): put(str(n), os.urandom(3 << 20))"))
+    output_of(shell.run("[get(str(n)) for n in range(7)]"))
+    output_of(shell.citius("stop"))
+    read = "print([get(str(n)) for n in range(7, 10)])"
+    first = output_of(shell.run(read))
+    (mount,) = [
+        it["path"] for it in map(json.loads, shell.citius("mount", "ls").stdout.splitlines()) if it["path"] != "/"
+    ]
+    paths = [f"{mount}/{shell.variables['PLACE'].split('/', 1)[1]}{n}" for n in range(7, 10)]
+    # Only a run gives the cache the keys for a `stat`.
+    wait = f"""
+import json, subprocess, time
+get("7")
+stat = lambda path: json.loads(subprocess.check_output([{shell.program!r}, "--json", "--home={shell.home}", "stat", path]))
+while not all(stat(path)["tiers"].get("disk") for path in {paths}): time.sleep(0.1)
+"""
+    output_of(shell.run(wait))
+    output_of(shell.citius("stop"))
+    fetches = watch["fetches"].value
+    assert output_of(shell.run(read)) == first and watch["fetches"].value == fetches
+
+
 def test_pyiceberg_with_the_line_that_a_run_prints(shell, store, watch, tmp_path):
     begin = f"""
 import pyarrow, pyiceberg.catalog
@@ -423,6 +466,8 @@ assert first + body.read() == content
 """
     result = shell.run(code)
     assert result.returncode == 0 and totals_of(result)["uncached_reads"] == 1, result.stderr
+    # Any other reason means that the read has waited for its timeout.
+    assert totals_of(result)["uncached_reason"] == "the cache has stopped"
     output_of(shell.call(shell.command("true")))
 
 

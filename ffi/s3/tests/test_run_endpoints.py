@@ -176,6 +176,16 @@ def test_the_code_chooses_the_server_and_the_keys(shell, servers, tmp_path, defa
     assert servers.written() == {servers.two}
 
 
+def test_pyarrow_beside_polars_keeps_its_server(shell, servers):
+    write = "import polars, pyarrow.parquet; pyarrow.parquet.write_table(pyarrow.table({'n': [1]}), url + 't%s')"
+    output_of(shell.run(write % ""))
+    assert servers.written() == {"amazon"}
+    output_of(shell.run(write % f"?region={REGION}&endpoint_override={servers.two}"))
+    assert servers.written() == {servers.two}
+    output_of(shell.run(f"import polars; os.environ['AWS_ENDPOINT_URL'] = '{servers.one}'\n" + write % ""))
+    assert servers.written() == {servers.one}
+
+
 def test_only_some_libraries_follow_a_profile(shell, servers, tmp_path):
     (tmp_path / "config").write_text(f"[default]\nregion = us-east-1\nendpoint_url = {servers.one}\n")
     for library, server in [("polars", servers.one), ("deltalake", "amazon"), ("lance", "amazon")]:

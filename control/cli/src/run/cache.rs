@@ -8,11 +8,12 @@ use super::counters::COUNTERS;
 use super::memory_file::MemoryFile;
 use crate::args::{GlobalArgs, RunArgs};
 use crate::error::CliError;
-use crate::local_socket::Connection;
 use crate::own_cache::{self, OwnCache};
 use citius_client::{AsyncClient, Config, Endpoint, MountChange, MountOptions, Secret};
 use citius_object_stores::SdkSettings;
 use citius_object_stores::signature::AccessKeys;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,8 +24,8 @@ use tokio::sync::{Mutex, OnceCell};
 
 /// The folder in the home with the links to keys.
 const KEYS: &str = "keys";
-/// How long a read waits for the cache before it goes to the bucket.
-const READ_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a read waits for a cache that hangs, before it goes to the bucket. s3fs gives up after 15 s.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The variables that the cache inherits, besides those of Citius and for proxies. It outlives the run, so it gets no others.
 const INHERITED: [&str; 5] = ["PATH", "TMPDIR", "XDG_RUNTIME_DIR", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 
@@ -37,8 +38,8 @@ struct Mount {
 }
 
 pub(super) struct Cache {
-    /// Keeps the cache from stopping.
-    in_use: Connection,
+    /// Keeps the cache from stopping when idle, and is ready once it has ended for another reason.
+    ended: Shared<BoxFuture<'static, ()>>,
     pub(super) home: PathBuf,
     pub(super) endpoint: Endpoint,
     /// The client, and the bytes that the cache had fetched when it connected.
@@ -48,6 +49,7 @@ pub(super) struct Cache {
 }
 
 impl Cache {
+    /// Must be called on a tokio runtime.
     pub(super) fn find_or_start(global: &GlobalArgs, args: &RunArgs) -> Result<Self, CliError> {
         let home = own_cache::home(global, "run")?;
         let prepare = |command: &mut Command| {
@@ -67,13 +69,20 @@ impl Cache {
         // Keys go only to an address that a process of this account has named.
         let master = in_use.greeting.description.master.clone();
         let endpoint = Endpoint::new(master, Endpoint::token_from_file(&home.join("token"))?);
-        Ok(Self { in_use, home, endpoint, client: OnceCell::new(), mounts: Mutex::default() })
+        let ended = in_use.into_end()?.boxed().shared();
+        Ok(Self { ended, home, endpoint, client: OnceCell::new(), mounts: Mutex::default() })
+    }
+
+    /// Wrap each use of the cache in this. Its client would wait for a restart, which never comes at the same address.
+    pub(super) async fn unless_ended<T>(&self, call: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+        tokio::select! {
+            biased;
+            () = self.ended.clone() => Err("the cache has stopped".to_owned()),
+            result = Box::pin(call) => result,
+        }
     }
 
     pub(super) async fn client(&self) -> Result<&AsyncClient, String> {
-        if self.in_use.has_ended() {
-            return Err("the cache has stopped".to_owned());
-        }
         let connect = async || {
             let runtime = citius_s3::CLIENT_RUNTIME;
             let config = Config {
@@ -93,8 +102,9 @@ impl Cache {
 
     /// The bytes that the cache has fetched since this run's first read, also for other runs.
     pub(super) async fn fetched_bytes(&self) -> Option<u64> {
-        let (client, before) = self.client.get().filter(|_| !self.in_use.has_ended())?;
-        client.worker_counters().await?.fetched_bytes.checked_sub((*before)?)
+        let (client, before) = self.client.get()?;
+        let counters = self.unless_ended(client.worker_counters().map(Ok)).await.ok()??;
+        counters.fetched_bytes.checked_sub((*before)?)
     }
 
     /// Returns the path of a bucket's mount, and adds that if it is missing. The bucket must have accepted the keys.

@@ -16,11 +16,13 @@
 use citius_object_stores::SdkSettings;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write as _};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 pub(super) const S3_ENDPOINT: &str = "AWS_ENDPOINT_URL_S3";
 const ANY_ENDPOINT: &str = "AWS_ENDPOINT_URL";
+const S5CMD_ENDPOINT: &str = "S3_ENDPOINT_URL";
 const PREFIX: &str = "CITIUS_RUN_";
 /// As `CHOICES` in the hook.
 const CHOICES: [&str; 6] =
@@ -32,12 +34,30 @@ const BUCKET_IN_HOST: [&str; 2] = ["AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "AWS_S3_E
 const PYTHON_HOOK: &str = include_str!("sitecustomize.py");
 const S3A_CLASS: &str = "org.citius.run.MappedS3AFileSystem";
 
+/// Starts this process again without the variables of an outer run, if it has them. It would take that run for the bucket's
+/// server, and its cache would fetch through itself.
+pub(super) fn leave_outer_run() -> io::Result<()> {
+    let outer = |name: &str| variable(&format!("{PREFIX}{name}"));
+    let Some(url) = outer("URL") else { return Ok(()) };
+    let default_url = outer("DEFAULT_URL");
+    let mut command = Command::new(std::env::current_exe()?);
+    for (name, value) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(PREFIX.as_bytes())
+            || default_url.as_ref().is_some_and(|own| value == **own)
+        {
+            command.env_remove(name);
+        } else if value == *url && [S3_ENDPOINT, S5CMD_ENDPOINT].iter().any(|own| name == *own) {
+            match outer("REPLACED_URL").or_else(|| outer(ANY_ENDPOINT).filter(|_| name == S5CMD_ENDPOINT)) {
+                Some(own) => command.env(name, own),
+                None => command.env_remove(name),
+            };
+        }
+    }
+    Err(command.args(std::env::args_os().skip(1)).exec())
+}
+
 /// Call it first. `default_url` is the address for requests that name no endpoint in their program's code.
 pub(super) fn redirect(command: &mut Command, url: &str, default_url: &str, settings: &SdkSettings) {
-    // They are those of an outer run.
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(PREFIX.as_bytes())) {
-        command.env_remove(name);
-    }
     // Polars, Delta and Lance refuse plain HTTP without the second.
     command.env(S3_ENDPOINT, url).env("AWS_ALLOW_HTTP", "true");
     set(command, "URL", url);
@@ -55,8 +75,8 @@ pub(super) fn redirect(command: &mut Command, url: &str, default_url: &str, sett
         }
     }
     // s5cmd reads only this variable, so it may have another endpoint, which it keeps.
-    if variable("S3_ENDPOINT_URL").as_deref().map(|own| own.trim_end_matches('/')) == settings.endpoint.as_deref() {
-        command.env("S3_ENDPOINT_URL", url);
+    if variable(S5CMD_ENDPOINT).as_deref().map(|own| own.trim_end_matches('/')) == settings.endpoint.as_deref() {
+        command.env(S5CMD_ENDPOINT, url);
     }
     if ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"].into_iter().any(|name| variable(name).is_some()) {
         for (name, other) in [("no_proxy", "NO_PROXY"), ("NO_PROXY", "no_proxy")] {

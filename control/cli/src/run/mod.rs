@@ -66,6 +66,7 @@ const LINES_TO_ADD: [(&str, &str); 2] = [
 
 /// Runs `citius run`.
 pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<ExitCode, CliError> {
+    environment::leave_outer_run()?;
     let settings = SdkSettings::of_environment()
         .map_err(|reason| CliError::usage(format!("cannot cache the command's S3 requests: {reason}")))?;
     let settings = Arc::new(settings);
@@ -82,7 +83,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<ExitCode, CliEr
         (None, None) => (MeantServer::KnownIfSigned, MeantServer::KnownWithBucket),
         (None, Some(_)) => (MeantServer::Unknown, MeantServer::Known),
     };
-    let (store, cache) = (Store::new(settings)?, Cache::find_or_start(global, args)?);
+    let (store, cache) = (Store::new(settings)?, runtime.block_on(async { Cache::find_or_start(global, args) })?);
     let counters = Counters::new(&cache.home)?;
     environment::add_hooks(&mut command, &cache.home, &cache.endpoint.master, counters.path())?;
     let gateway = Arc::new(Gateway::new(store, cache, keys));

@@ -9,7 +9,7 @@ use super::gateway::Gateway;
 use super::request::Admitted;
 use citius_client::AsyncFile;
 use core::ops::Range;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, ETAG, IF_RANGE, RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use http_body_util::BodyExt as _;
@@ -46,16 +46,16 @@ pub(super) async fn answer(gateway: &Arc<Gateway>, request: &Admitted) -> Result
     }
 
     let (settings, region) = (&gateway.store.settings, gateway.store.region(request).await);
-    let mount = gateway.cache.mount(settings, &signature.keys, &region, &bucket).await?;
-    let client = gateway.cache.client().await?;
     let is_that_version = |file: &AsyncFile| {
         file.len() == length
             && file.etag_in_store().is_some_and(|own| Ok(&*own) == etag.to_str().map(unquoted).map_err(drop))
     };
-    let mut file = client.open_no_follow(&format!("{mount}/{key}")).await.map_err(|error| error.to_string())?;
-    if !is_that_version(&file) {
-        file = file.open_current().await.map_err(|error| error.to_string())?;
-    }
+    let open = async {
+        let path = format!("{}/{key}", gateway.cache.mount(settings, &signature.keys, &region, &bucket).await?);
+        let file = gateway.cache.client().await?.open_no_follow(&path).await.map_err(|error| error.to_string())?;
+        if is_that_version(&file) { Ok(file) } else { file.open_current().await.map_err(|error| error.to_string()) }
+    };
+    let file = gateway.cache.unless_ended(open).await?;
     if !is_that_version(&file) {
         return Err(format!("s3://{bucket}/{key} has changed meanwhile"));
     }
@@ -80,15 +80,15 @@ pub(super) async fn describe(gateway: &Gateway, request: Admitted) -> Result<Res
     let mut response = gateway.store.send(request.clone(), None).await?;
     let is_found = response.status() == StatusCode::OK;
     let headers = response.headers_mut();
-    // An outer run has another cache.
+    // Only this run may name a mount.
     headers.remove(MOUNT_HEADER);
     if let (Some((bucket, _)), Some(signature)) = (cacheable_object(&request, &Method::HEAD), &request.signature)
         && is_found
         && version(headers).is_some()
         && !is_encrypted_by_kms(headers)
-        && gateway.cache.client().await.is_ok()
         && let (settings, region) = (&gateway.store.settings, gateway.store.region(&request).await)
-        && let Ok(mount) = gateway.cache.mount(settings, &signature.keys, &region, &bucket).await
+        && let Ok(mount) =
+            gateway.cache.unless_ended(gateway.cache.mount(settings, &signature.keys, &region, &bucket)).await
         && let Ok(mount) = HeaderValue::try_from(mount)
     {
         headers.insert(MOUNT_HEADER, mount);
@@ -117,7 +117,8 @@ struct Download {
 
 impl Download {
     async fn read_piece(&mut self) -> Result<Bytes, String> {
-        let piece = self.file.read_piece(self.rest.clone(), PIECE_BYTES).await.map_err(|error| error.to_string())?;
+        let read = self.file.read_piece(self.rest.clone(), PIECE_BYTES).map_err(|error| error.to_string());
+        let piece = self.gateway.cache.unless_ended(read).await?;
         self.rest.start += piece.len() as u64;
         self.gateway.read_bytes.fetch_add(piece.len() as u64, Relaxed);
         Ok(piece.into())

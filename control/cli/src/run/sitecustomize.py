@@ -3,7 +3,7 @@
 Amazon's SDKs prefer an endpoint in a program's code to AWS_ENDPOINT_URL_S3. The Rust crate `object_store` does the
 opposite, so it must not see that variable. When a library on that crate is imported, the variable leaves the
 environment of the C library, and stays in `os.environ`, which boto3 reads. The library gets the run as its default
-endpoint instead, which its code can override.
+endpoint instead, which its code can override. pyarrow would miss the variable, so its URIs then name the run.
 
 Any Python 3.8 or later may run this, with or without the package `citius`.
 """
@@ -16,7 +16,7 @@ import sys
 # Importing `typing` would slow down every start.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from importlib.machinery import ModuleSpec
     from types import ModuleType
     from typing import Any
@@ -28,6 +28,7 @@ FIRST_ENDPOINT, LAST_ENDPOINT = "AWS_ENDPOINT", "AWS_endpoint"
 DELTA_AT_AMAZON = "AWS_FORCE_CREDENTIAL_LOAD"
 # A program that changes one of these means another server or identity than the run has.
 CHOICES = (S3_ENDPOINT, ANY_ENDPOINT, FIRST_ENDPOINT, "AWS_ACCESS_KEY_ID", "AWS_PROFILE", "AWS_CONFIG_FILE")
+PYARROW_MODULE = "pyarrow._fs"
 
 put_variable, remove_variable = os.putenv, os.unsetenv
 
@@ -39,7 +40,7 @@ class Run:
         self.url = os.environ["CITIUS_RUN_URL"]
         self.default_url = os.environ.get("CITIUS_RUN_DEFAULT_URL")
         self.libraries = os.environ.get("CITIUS_RUN_LIBRARIES", "").split()
-        self.has_left = False
+        self.has_left, self.is_hidden, self.serves_pyarrow = False, False, "pyarrow" not in self.libraries
 
     def start(self) -> None:
         for name in CHOICES:
@@ -47,6 +48,8 @@ class Run:
                 # A Python parent has hidden that variable, if it is missing.
                 if name != S3_ENDPOINT or name in os.environ:
                     return self.leave()
+        if self.default_url and os.environ.get(FIRST_ENDPOINT) == self.default_url:
+            os.environ.setdefault(S3_ENDPOINT, self.url)
         sys.meta_path.insert(0, self)
         # `os.environ` calls these for each change.
         os.putenv, os.unsetenv = self.putenv, self.unsetenv
@@ -77,8 +80,10 @@ class Run:
                 put_variable(name, os.environ[name])
 
     def become_default(self) -> None:
-        self.libraries = []
+        self.libraries, self.is_hidden = [], True
         remove_variable(S3_ENDPOINT)
+        if PYARROW_MODULE in sys.modules:
+            self.extend_pyarrow(sys.modules[PYARROW_MODULE])
         if not self.default_url:
             return
         put_variable(FIRST_ENDPOINT, self.default_url)
@@ -95,27 +100,64 @@ class Run:
         package, _, module = name.partition(".")
         if module and package in self.libraries:
             self.become_default()
-        if name != "s3fs.core":
+        extend = {"s3fs.core": extend_s3fs, PYARROW_MODULE: self.extend_pyarrow}.get(name)
+        if extend is None:
             return None
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
             if spec := finder.find_spec(name, path, target):
-                self.extend_s3fs_after(spec.loader)
+                call_after_import(spec.loader, extend)
                 return spec
         return None
 
-    def extend_s3fs_after(self, loader: Any) -> None:
-        execute = loader.exec_module
+    def extend_pyarrow(self, module: ModuleType) -> None:
+        """Only `FileSystem.from_uri` reads the variable, and pyarrow and pandas open each URI with that."""
+        if not (self.is_hidden and self.serves_pyarrow):
+            return
+        try:
+            import ctypes
+            import functools
+            import gc
+        except ImportError:
+            return
+        original = module.FileSystem.from_uri
 
-        def execute_and_extend(module: ModuleType) -> None:
-            del loader.exec_module
-            execute(module)
-            try:
-                extend = __import__("citius.run", fromlist=["extend"]).extend
-            except ImportError:
-                return
-            extend(module.S3FileSystem)
+        @functools.wraps(original)
+        def from_uri(uri: Any) -> Any:
+            if isinstance(uri, str) and uri.startswith("s3://") and os.environ.get(S3_ENDPOINT) == self.url:
+                uri = with_endpoint(uri, self.url)
+            return original(uri)
 
-        loader.exec_module = execute_and_extend
+        # The class is immutable, and replacing it would break `isinstance`.
+        gc.get_referents(vars(module.FileSystem))[0]["from_uri"] = staticmethod(from_uri)
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(module.FileSystem))
+
+
+def with_endpoint(uri: str, endpoint: str) -> str:
+    """Adds an endpoint to a URI of pyarrow, unless that has one."""
+    place, _, query = uri.partition("#")[0].partition("?")
+    options = [option for option in query.split("&") if option]
+    if any(option.startswith("endpoint_override=") for option in options):
+        return uri
+    return place + "?" + "&".join([*options, "endpoint_override=" + endpoint])
+
+
+def extend_s3fs(module: ModuleType) -> None:
+    try:
+        extend = __import__("citius.run", fromlist=["extend"]).extend
+    except ImportError:
+        return
+    extend(module.S3FileSystem)
+
+
+def call_after_import(loader: Any, extend: Callable[[ModuleType], None]) -> None:
+    execute = loader.exec_module
+
+    def execute_and_extend(module: ModuleType) -> None:
+        del loader.exec_module
+        execute(module)
+        extend(module)
+
+    loader.exec_module = execute_and_extend
 
 
 def chosen(name: str) -> str:
