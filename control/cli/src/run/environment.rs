@@ -34,8 +34,8 @@ const BUCKET_IN_HOST: [&str; 2] = ["AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "AWS_S3_E
 const PYTHON_HOOK: &str = include_str!("sitecustomize.py");
 const S3A_CLASS: &str = "org.citius.run.MappedS3AFileSystem";
 
-/// Starts this process again without the variables of an outer run, if it has them. It would take that run for the bucket's
-/// server, and its cache would fetch through itself.
+/// Starts this process again without the variables of an outer run, if it has them. It would take that run for the
+/// bucket's server, and its cache would fetch through itself.
 pub(super) fn leave_outer_run() -> io::Result<()> {
     let outer = |name: &str| variable(&format!("{PREFIX}{name}"));
     let Some(url) = outer("URL") else { return Ok(()) };
