@@ -196,7 +196,7 @@ impl JobProgress {
     }
 }
 
-/// What the workers can hold, or `u64::MAX` if it is unknown.
+/// The bytes that the workers can hold, or `u64::MAX` if it is unknown.
 fn capacity_bytes(client: &Client) -> u64 {
     citius_api::status(client).ok().map(|cluster| cluster.room_bytes()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
 }
