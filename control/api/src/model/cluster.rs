@@ -222,7 +222,7 @@ impl Cluster {
             health: Health::new(&info.warnings, &workers),
             totals: Totals::new(reread_bytes, |name| live().map(|worker| worker.counter(name)).sum())
                 .with_savings(info.reads, &stores),
-            sizing: Sizing::new(&info.prediction, tiers.iter().map(|tier| tier.capacity_bytes).sum()),
+            sizing: Sizing::new(&info.prediction, room_of(&tiers)),
             tiers,
             backlog: info.backlog.into(),
             interfaces: info.interfaces.into_iter().map(Interface::from).collect(),
@@ -245,8 +245,13 @@ impl Cluster {
 
     /// The bytes of files without a pin that all live workers can hold. Disks also have the blocks that are in memory.
     pub fn room_bytes(&self) -> u64 {
-        self.memory_bytes().max(self.capacity_bytes() - self.memory_bytes())
+        room_of(&self.tiers)
     }
+}
+
+fn room_of(tiers: &[Tier]) -> u64 {
+    let mut sizes = tiers.iter().map(|tier| tier.capacity_bytes);
+    sizes.next().unwrap_or(0).max(sizes.sum())
 }
 
 fn sum_tiers(workers: &[WorkerInfo]) -> Vec<Tier> {

@@ -23,7 +23,7 @@ pub struct Sizing {
 pub struct PredictedHits {
     /// The size, as a multiple of the present one.
     pub factor: f64,
-    /// The size of all tiers of all workers.
+    /// The size of the workers' disks, or of their memory if that is larger.
     pub capacity_bytes: u64,
     /// From 0 to 1.
     pub hit_ratio: f64,
