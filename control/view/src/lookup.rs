@@ -79,8 +79,9 @@ impl View {
         source.store_path(path)?;
         let (previous, likely) = (self.cache.last(source.id, source.relative(path)), self.likely(source, path));
         let steady_reader = reader.filter(|reader| tolerance.is_scan || reader.has_session);
+        let _permit;
         if let Some(reader) = steady_reader {
-            Box::pin(self.list_before_stat(source, path, tolerance)).await;
+            _permit = Box::pin(self.list_before_stat(source, path, tolerance)).await;
             if tolerance.trusts_missing && self.is_missing_for(reader, source, path, tolerance).await {
                 return Ok(Found::Nothing);
             }

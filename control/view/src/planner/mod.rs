@@ -22,10 +22,14 @@ use trees::SharedListing;
 
 /// Limit for background listing requests in flight, so that they do not slow down the requests that programs wait for.
 const PAGES_IN_FLIGHT_MAX: usize = 8;
+/// The most stats that ask the store instead of waiting for a long listing. Programs with more at once would send more
+/// requests than the listing saves.
+const STATS_BESIDE_LISTINGS_MAX: usize = 16;
 
 pub(crate) struct Planner {
     walks: Mutex<Walks<SharedListing>>,
     pages: Semaphore,
+    stats_beside_listings: Semaphore,
     /// Limits the total number of directory entries that background listings keep fresh. More would only push each
     /// other out of the cache.
     entries: Arc<Semaphore>,
@@ -36,6 +40,7 @@ impl Planner {
         Self {
             walks: Mutex::default(),
             pages: Semaphore::new(PAGES_IN_FLIGHT_MAX),
+            stats_beside_listings: Semaphore::new(STATS_BESIDE_LISTINGS_MAX),
             entries: Arc::new(Semaphore::new((cache_bytes_max / BYTES_PER_NAME / 2).min(Semaphore::MAX_PERMITS))),
         }
     }

@@ -88,7 +88,7 @@ impl View {
     /// Runs one step of a directory's background listing, and returns how long to pause afterwards. `None` ends the
     /// task, and readers fall back to individual stats.
     async fn revalidation_step(&self, directory: &NamespacePath, task_ms: u64, round: &mut Round) -> Option<u64> {
-        let Planner { walks, pages, entries } = &self.planner;
+        let Planner { walks, pages, entries, .. } = &self.planner;
         let now_ms = self.host.now_ms();
         let pages_max = walks.lock().pages_earned(directory.as_str(), task_ms, now_ms)?;
         self.host.source_of(directory)?;

@@ -11,6 +11,7 @@ use citius_understore::TreePages;
 use citius_wire::NamespacePath;
 use futures::StreamExt;
 use futures::future::join_all;
+use tokio::sync::SemaphorePermit;
 
 use super::demand::WalkStep;
 use crate::cache::{ListedFor, found_entries};
@@ -51,11 +52,11 @@ impl View {
     }
 
     pub(super) fn list_tree_in_background(&self, source: &Arc<Source>, step: WalkStep<'_, SharedListing>) {
-        let WalkStep { top, first, listing, pages_max } = step;
+        let WalkStep { top, first, listing, pages_max, is_long } = step;
         let (view, source, top) = (self.shared(), Arc::clone(source), top.to_owned());
         self.runtime.spawn(async move {
             let has_all = || view.planner.walks.lock().pages(&top).filter(|pages| *pages as usize >= pages_max);
-            view.list_until(&source, WalkStep { top: &top, first, listing, pages_max }, has_all).await
+            view.list_until(&source, WalkStep { top: &top, first, listing, pages_max, is_long }, has_all).await
         });
     }
 
@@ -83,13 +84,25 @@ impl View {
 
     /// Before a stat, lists the tree around the path if that has credit. Otherwise lists its directory if the last name
     /// there was missing, because a program that searches goes on, and each such stat is a listing anyway.
-    pub(crate) async fn list_before_stat(&self, source: &Arc<Source>, path: &NamespacePath, asker: &Tolerance) {
+    ///
+    /// A few stats do not wait for a long listing, but ask the store while it goes on. They hold the returned permit.
+    pub(crate) async fn list_before_stat(
+        &self,
+        source: &Arc<Source>,
+        path: &NamespacePath,
+        asker: &Tolerance,
+    ) -> Option<SemaphorePermit<'_>> {
         let is_listed = || self.is_read_beside(source, path, asker.since).then_some(());
-        let Some(directory) = path.parent().filter(|_| is_listed().is_none() && *path != source.path) else { return };
-        if let Some(step) = self.walk_around(source, &directory, asker)
-            && self.list_until(source, step, is_listed).await.is_some()
-        {
-            return;
+        let directory = path.parent().filter(|_| is_listed().is_none() && *path != source.path)?;
+        let mut permit = None;
+        if let Some(step) = self.walk_around(source, &directory, asker) {
+            permit = step.is_long.then(|| self.planner.stats_beside_listings.try_acquire().ok()).flatten();
+            if permit.is_some() {
+                let listed = self.planner.walks.lock().pages(step.top).unwrap_or(0) as usize;
+                self.list_tree_in_background(source, WalkStep { pages_max: listed + step.pages_max, ..step });
+            } else if self.list_until(source, step, is_listed).await.is_some() {
+                return None;
+            }
         }
         let store_path = source.relative(path);
         if source.is_listed_object_store()
@@ -101,6 +114,7 @@ impl View {
         {
             self.note_wait(source, &directory, asker, false);
         }
+        permit
     }
 
     fn walk_around<'a>(
@@ -117,7 +131,7 @@ impl View {
     async fn list_until<T>(
         &self,
         source: &Arc<Source>,
-        WalkStep { top, first, listing, pages_max }: WalkStep<'_, SharedListing>,
+        WalkStep { top, first, listing, pages_max, .. }: WalkStep<'_, SharedListing>,
         look_up: impl Fn() -> Option<T>,
     ) -> Option<T> {
         // Give up if the walk began in a mount above this one, because a listing covers only one mount.

@@ -79,6 +79,8 @@ struct Walk<T> {
     /// Whether its listing has only renewed one that had paid off. The scan may end before it pays too.
     is_renewal: bool,
     is_announced: bool,
+    /// Whether waits have begun the listing of a tree with more than `SHORT_PAGES_MAX` pages.
+    is_long: bool,
     names: NameDemand,
 }
 
@@ -141,6 +143,7 @@ pub(super) struct WalkStep<'a, T> {
     pub(super) listing: T,
     /// How many pages the caller should wait for at most.
     pub(super) pages_max: usize,
+    pub(super) is_long: bool,
 }
 
 impl Demand {
@@ -249,7 +252,7 @@ impl<T: Clone + Default> Walks<T> {
                 }
                 Extent::From(_) | Extent::Nothing => return None,
             };
-            Some(WalkStep { top, first, listing: walk.listing.clone(), pages_max })
+            Some(WalkStep { top, first, listing: walk.listing.clone(), pages_max, is_long: walk.is_long })
         })
     }
 
@@ -271,7 +274,7 @@ impl<T: Clone + Default> Walks<T> {
         walk.is_renewal = true;
         walk.begin(Extent::Whole, pages, asker);
         let first = format!("{top}/{FIRST_NAME}");
-        Some(WalkStep { top, first, listing: walk.listing.clone(), pages_max: pages as usize })
+        Some(WalkStep { top, first, listing: walk.listing.clone(), pages_max: pages as usize, is_long: walk.is_long })
     }
 
     /// Counts a wait for a directory in the mount at `root`. The largest tree that has earned it gets pages. For a tree
@@ -302,7 +305,10 @@ impl<T: Clone + Default> Walks<T> {
                 unsized_tree = Some((top, branches / LISTING_PRICE));
             }
             let (extent, pages) = match &walk.extent {
-                _ if size.is_some_and(|size| size.pages <= pages_max as usize) => (Extent::Whole, pages_max),
+                _ if let Some(size) = size.filter(|size| size.pages <= pages_max as usize) => {
+                    walk.is_long = size.pages > SHORT_PAGES_MAX as usize;
+                    (Extent::Whole, pages_max)
+                }
                 Extent::Nothing if ascending >= ASCENDING_MIN => (Extent::From(directory.to_owned()), TRIAL_PAGES),
                 Extent::Nothing if is_scattered => (Extent::Whole, TRIAL_PAGES),
                 Extent::From(first) if is_scattered && *directory < **first => (Extent::Whole, TRIAL_PAGES),

@@ -170,6 +170,15 @@ fn a_walk_in_any_order_lists_its_whole_tree_the_later_the_larger_that_is() {
 }
 
 #[test]
+fn only_the_listing_of_a_large_tree_is_too_long_for_a_stat_to_wait() {
+    let is_long = |pages| {
+        let mut walks = Walks::<()>::default();
+        (1..200).find_map(|miss| Some(wait(&mut walks, &format!("/top/{}", 999 - miss), 0, |_| Some(pages))?.is_long))
+    };
+    assert_eq!([8, 9].map(is_long), [Some(false), Some(true)]);
+}
+
+#[test]
 fn a_program_that_lists_the_subdirectories_of_a_listed_top_gets_a_large_tree_early() {
     let waits = |is_walked| {
         let (mut walks, scan) = (Walks::<()>::default(), since(0, 10, 30_000));
