@@ -1,28 +1,44 @@
-"""Records the reads of real programs in one file each, for `citius-perf read-ahead`.
+"""Records the reads of real programs, for `citius-perf read-ahead`.
 
-    python3 perf/python/record_traces.py [NAME...]
+    CITIUS_BIN=target/debug/citius python3 perf/python/record_traces.py [NAME...]
 
-Needs strace, tar, unzip, sqlite3, 2 GB in TMPDIR, and `pip install av duckdb h5py numpy pyarrow rasterio safetensors`.
-The files are made up, and the programs are run with one thread. strace cannot see the page faults of a mapping.
+Needs root, strace, tar, unzip, sqlite3, Java, 2 GB in TMPDIR, and
+`pip install av duckdb h5py numpy pyarrow rasterio safetensors torch zarr`. The files are made up, and each process has one
+thread that reads. strace cannot see page faults, so a program that maps its file runs in a POSIX mount, and the trace has
+the kernel's reads. The libraries that an import maps are left out.
 
-A trace has a comment, the length of the file, and a line for each series of equal reads: the distance from the end of
-the previous read, the length, and the number of reads.
+A trace has these lines:
+
+    # COMMENT
+    kernel               the reads are those of the kernel
+    directory PATH       has the next files
+    file NAME LENGTH     files are numbered from 0; those with an extension that the program never reads are left out
+    open NUMBER          the next reads are in this file
+    SKIP LENGTH COUNT    equal reads, each SKIP bytes after the end of the one before
+    process              the next lines are those of another process
 """
 
 import itertools
 import re
+import struct
 import subprocess
 import sys
 import tempfile
+import time
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-TRACES = Path(__file__).resolve().parents[1] / "traces"
+from memory_bucket import MemoryBucket, served
+from servers import PROJECT, citius_local
+
+TRACES = PROJECT / "perf/traces"
 PRELUDE = "import random, sys; random.seed(1); path = sys.argv[1]\n"
 NUMPY = "import numpy; rng = numpy.random.default_rng(1)\n"
+PACKAGE = "import importlib.util, os; os.symlink(os.path.dirname(importlib.util.find_spec({!r}).origin), path)"
 
-# The Python code that writes each file.
+# The Python code that writes each file or tree.
 FILES = {
     "images.tar": """
 import io, tarfile
@@ -84,6 +100,26 @@ shapes = {"attention": (1024, 1024), "mlp": (4096, 1024), "norm": (1024,)}
 tensors = {f"layers.{layer}.{name}": numpy.ones(shape, "f2") for layer in range(24) for name, shape in shapes.items()}
 safetensors.numpy.save_file(tensors, path)""",
     "server.log": 'open(path, "w").write(("x" * 199 + "\\n") * 1_000_000)',
+    "tokens.bin": 'open(path, "w").truncate(512 << 20)',
+    "images": """
+import os
+for number in range(3000):
+    os.makedirs(f"{path}/{number % 30}", exist_ok=True)
+    open(f"{path}/{number % 30}/{number}.jpg", "w").truncate(int(random.lognormvariate(11.3, 0.6)))""",
+    "ocean.zarr": NUMPY
+    + """
+import zarr
+zarr.create_array(path, data=rng.random((120, 400, 400), "f4"), chunks=(1, 100, 100))""",
+    "events": NUMPY
+    + """
+import os, pyarrow, pyarrow.parquet
+for number in range(300):
+    os.makedirs(day := f"{path}/day={number // 10:02}", exist_ok=True)
+    rows = random.randrange(3000, 12_000)
+    columns = {f"c{column}": rng.integers(0, 16 << column * 3, rows) for column in range(8)}
+    pyarrow.parquet.write_table(pyarrow.table(columns), f"{day}/part-{random.getrandbits(32):08x}.parquet")""",
+    "sympy": PACKAGE.format("sympy"),
+    "torch": PACKAGE.format("torch"),
 }
 
 
@@ -91,6 +127,15 @@ class Program(NamedTuple):
     description: str
     file: str
     command: list[str]
+    maps: bool = False
+    forks: bool = False
+
+
+class Read(NamedTuple):
+    process: str
+    file: str
+    offset: int
+    length: int
 
 
 def python(code: str) -> list[str]:
@@ -106,6 +151,25 @@ VIDEO = "import av; film = av.open(path)\n"
 SCENE = "import rasterio; scene = rasterio.open(path)\n"
 MODEL = "import safetensors; model = safetensors.safe_open(path, 'numpy', backend='pread')\n"
 ZIP = "import zipfile; archive = zipfile.ZipFile(path); names = archive.namelist()\n"
+ZARR = """import zarr; zarr.config.set({"async.concurrency": 1, "threading.max_workers": 1})
+array = zarr.open_array(path, mode="r")
+"""
+MEMMAP = "import numpy; tokens = numpy.memmap(path, 'u2', 'r')\n"
+LOADER = """import glob, itertools, multiprocessing, torch
+class Images(torch.utils.data.Dataset):
+    paths = sorted(glob.glob(path + "/*/*.jpg"))
+    def __len__(self): return len(self.paths)
+    def __getitem__(self, index): return len(open(self.paths[index], "rb").read())
+torch.manual_seed(1); multiprocessing.set_start_method("fork")
+"""
+SPARK = """import subprocess
+sys.path.append({perf!r}); from spark_jobs import libraries
+jars = libraries("ffi/java/tests/spark4.xml")
+opens = [f"--add-opens=java.base/{{name}}=ALL-UNNAMED" for name in ("java.nio", "sun.nio.ch")]
+settings = "master=local[1]", "ui.enabled=false", "driver.host=127.0.0.1", "driver.bindAddress=127.0.0.1"
+java = ["java", "-XX:TieredStopAtLevel=1", *opens, *(f"-Dspark.{{setting}}" for setting in settings), "-cp", f"{{jars}}/*"]
+subprocess.run([*java, {job!r}], input=f"select sum(c3), sum(c6), sum(c7) from parquet.`{{path}}`", text=True, check=True)
+""".format(perf=str(PROJECT / "perf/python"), job=str(PROJECT / "perf/spark/Sql.java"))
 
 PROGRAMS = {
     "tuning/sha256sum": Program("sha256sum reads a log", "server.log", ["sha256sum"]),
@@ -149,6 +213,53 @@ PROGRAMS = {
         "safetensors reads all tensors",
         "model.safetensors",
         python(MODEL + "for name in model.keys(): model.get_tensor(name)"),
+    ),
+    "tuning/zarr-series": Program(
+        "zarr reads one point of 120 grids", "ocean.zarr", python(ZARR + "array[:, 250, 250]")
+    ),
+    "tuning/dataloader-epoch": Program(
+        "a DataLoader with 4 workers reads 3,000 images, shuffled",
+        "images",
+        python(LOADER + "list(torch.utils.data.DataLoader(Images(), 32, shuffle=True, num_workers=4))"),
+        forks=True,
+    ),
+    "tuning/import-sympy": Program("Python imports SymPy", "sympy", python("import sympy")),
+    "tuning/parquet-table": Program(
+        "pyarrow reads a table of 300 files in 30 directories",
+        "events",
+        python(
+            "import pyarrow.dataset\n"
+            "for fragment in pyarrow.dataset.dataset(path).get_fragments(): fragment.to_table(use_threads=False)"
+        ),
+    ),
+    "tuning/memmap-batches": Program(
+        "numpy.memmap reads 2,000 random runs of 1,024 tokens",
+        "tokens.bin",
+        python(MEMMAP + "for at in random.sample(range(len(tokens) - 1024), 2000): tokens[at : at + 1024].sum()"),
+        maps=True,
+    ),
+    "held-out/zarr-region": Program(
+        "zarr reads a region of 100 grids", "ocean.zarr", python(ZARR + "array[10:110, 50:250, 120:380]")
+    ),
+    "held-out/dataloader-half": Program(
+        "a DataLoader with 8 workers reads half of 3,000 images, shuffled",
+        "images",
+        python(
+            LOADER
+            + "list(torch.utils.data.DataLoader(Images(), 16, sampler=random.sample(range(3000), 1500), num_workers=8))"
+        ),
+        forks=True,
+    ),
+    "held-out/import-torch": Program("Python imports PyTorch", "torch", python("import torch")),
+    "held-out/parquet-spark": Program("Spark sums 3 of 8 columns in 300 files", "events", python(SPARK)),
+    "held-out/memmap-rows": Program(
+        "numpy.memmap reads 20 random rows of 2 KiB, and sums 64 MiB",
+        "tokens.bin",
+        python(
+            MEMMAP + "rows = tokens.reshape(-1, 1024)\n"
+            "rows[random.sample(range(len(rows)), 20)].sum(); rows[100_000:132_768].sum()"
+        ),
+        maps=True,
     ),
     "held-out/tac": Program(
         "tac reads the last 200,000 lines of a log", "server.log", shell('tac "$1" | head -200000')
@@ -194,42 +305,88 @@ PROGRAMS = {
         ),
     ),
 }
-CALL = re.compile(r"\d+ +(\w+)\(([^,]+),.*?(\d*)\) += (\d+)$")
+CALL = re.compile(r"(\d+) +(\w+)\((\w+)(?:<([^>]*)>)?,.*?(\d*)\) += (\d+)(?:<(.*)>)?$")
+# The first 60 bytes of a request: its header, and the handle, offset and length of a FUSE_READ.
+FUSE_REQUEST, FUSE_READ = struct.Struct("<4xI40xQI"), 15
 
 
-def parse(log: str) -> Iterator[tuple[int, int]]:
-    """The offset and length of each read in the output of strace."""
-    positions: dict[str, int] = {}
+def parse(log: str, forks: bool) -> Iterator[Read]:
+    """The reads in the output of strace."""
+    positions: dict[tuple[str, str], int] = {}
     for match in filter(None, map(CALL.match, log.splitlines())):
-        call, descriptor, last_argument, result = match.groups()
+        thread, call, descriptor, file, last_argument, result, opened = match.groups()
+        process = thread if forks else ""
         if call == "openat":
-            positions[result] = 0
+            positions[opened, result] = 0
         elif call == "lseek":
-            positions[descriptor] = int(result)
+            positions[file, descriptor] = int(result)
         elif call == "pread64":
-            yield int(last_argument), int(result)
+            yield Read(process, file, int(last_argument), int(result))
         else:
-            offset = positions.get(descriptor, 0)
-            positions[descriptor] = offset + int(result)
-            yield offset, int(result)
+            offset = positions.get((file, descriptor), 0)
+            positions[file, descriptor] = offset + int(result)
+            yield Read(process, file, offset, int(result))
 
 
-def record(program: Program, folder: Path) -> str:
-    file, log = folder / program.file, folder / "strace.log"
-    if not file.exists():
-        subprocess.run([*python(FILES[program.file]), file], check=True)
-    strace = "strace --follow-forks --seccomp-bpf --successful-only -s0 --trace=openat,lseek,read,pread64".split()
-    subprocess.run([*strace, "-P", file, "-o", log, *program.command, file], stdout=subprocess.DEVNULL, check=True)
-    reads = [(0, 0), *(read for read in parse(log.read_text()) if read[1] > 0)]
-    steps = ((offset - sum(previous), length) for previous, (offset, length) in itertools.pairwise(reads))
-    lines = (f"{skip} {length} {len(list(equal))}\n" for (skip, length), equal in itertools.groupby(steps))
-    return f"# {program.description}\n{file.stat().st_size}\n{''.join(lines)}"
+def reads_of_calls(program: Program, top: Path, log: Path) -> list[Read]:
+    strace = "strace --follow-forks --seccomp-bpf --successful-only -y -s0 --trace=openat,lseek,read,pread64".split()
+    subprocess.run([*strace, "-o", log, *program.command, top], cwd=log.parent, stdout=subprocess.DEVNULL, check=True)
+    reads = parse(log.read_text(), program.forks)
+    return [read for read in reads if read.length > 0 and Path(read.file or "").is_relative_to(top)]
+
+
+def reads_of_kernel(program: Program, file: Path, log: Path) -> list[Read]:
+    store, mount = MemoryBucket(0), log.parent / "mount"
+    store.fill([(file.name, memoryview(bytes(file.stat().st_size)))])
+    mount.mkdir()
+    with served(store) as bucket, citius_local(log.parent, 1024) as local:
+        local.mount("/lake", bucket)
+        strace = f"strace --follow-forks --successful-only -xx -s{FUSE_REQUEST.size} --trace=read -P /dev/fuse".split()
+        with subprocess.Popen([*strace, "-o", log, local.program, "--quiet", "fuse", mount]) as server:
+            try:
+                while not mount.is_mount():
+                    assert server.poll() is None, "the mount has failed"
+                    time.sleep(0.1)
+                subprocess.run([*program.command, mount / "lake" / file.name], check=True)
+            finally:
+                subprocess.run(["fusermount3", "-u", mount], check=False)
+    requests = (bytes.fromhex(text.replace("\\x", "")) for text in re.findall('read\\(\\d+, "(.*?)"', log.read_text()))
+    fields = (FUSE_REQUEST.unpack(request) for request in requests if len(request) == FUSE_REQUEST.size)
+    return [Read("", str(file), offset, length) for opcode, offset, length in fields if opcode == FUSE_READ]
+
+
+def record(program: Program, folder: Path) -> Iterator[str]:
+    """The lines of a trace."""
+    if not (folder / program.file).exists():
+        subprocess.run([*python(FILES[program.file]), folder / program.file], check=True)
+    top = (folder / program.file).resolve()
+    reads = (reads_of_kernel if program.maps else reads_of_calls)(
+        program, top, Path(tempfile.mkdtemp(dir=folder), "log")
+    )
+    extensions = {Path(read.file).suffix for read in reads}
+    files = [file for file in [top, *top.rglob("*")] if file.is_file() and file.suffix in extensions]
+    files.sort(key=lambda file: (file.parent, file.name))
+    yield f"# {program.description}"
+    yield from ["kernel"] * program.maps
+    for directory, names in itertools.groupby(files, lambda file: file.parent):
+        yield from [f"directory /{directory.relative_to(top.parent)}/"] * top.is_dir()
+        yield from (f"file {file.name} {file.stat().st_size}" for file in names)
+    numbers, processes = {str(file): number for number, file in enumerate(files)}, defaultdict[str, list[Read]](list)
+    for read in reads:
+        processes[read.process].append(read)
+    for index, own in enumerate(processes.values()):
+        yield from ["process"] * (index > 0)
+        for file, in_file in itertools.groupby(own, lambda read: read.file):
+            yield f"open {numbers[file]}"
+            pairs = itertools.pairwise([Read("", file, 0, 0), *in_file])
+            steps = ((read.offset - last.offset - last.length, read.length) for last, read in pairs)
+            yield from (f"{skip} {length} {len(list(equal))}" for (skip, length), equal in itertools.groupby(steps))
 
 
 def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         for name in sys.argv[1:] or PROGRAMS:
-            (TRACES / f"{name}.txt").write_text(record(PROGRAMS[name], Path(folder)))
+            (TRACES / f"{name}.txt").write_text("".join(f"{line}\n" for line in record(PROGRAMS[name], Path(folder))))
 
 
 if __name__ == "__main__":

@@ -12,11 +12,9 @@ use crate::error::Error;
 use crate::freshness::{EarlierReads, Scans};
 use crate::mapped::blocks::BlockCache;
 use crate::mapped::file_map::FileMaps;
-use crate::mapped::queue::MapQueue;
 use crate::metadata::MetadataCache;
 use crate::metadata::stale_versions::StaleVersions;
-use crate::prefetch::Prefetcher;
-use crate::prefetch::shares::Shares;
+use crate::read::ahead::planner::Planner;
 use crate::stats::{ClientStats, Stats};
 use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage, boxed, race};
 use citius_wire::{ClientId, LEADER_PROBE_INTERVAL, MountId, Serial, Status};
@@ -62,9 +60,7 @@ pub(crate) struct ClientInner {
     pub(crate) unfinished_blocks: Arc<()>,
     pub(crate) file_maps: FileMaps,
     pub(crate) session: Arc<Session>,
-    pub(crate) map_queue: Arc<MapQueue>,
-    pub(crate) prefetcher: Mutex<Prefetcher>,
-    pub(crate) read_ahead_shares: Mutex<Shares>,
+    pub(crate) planner: Planner,
     /// The sockets of the workers whose recalls of mapped blocks a task waits for.
     pub(crate) recall_listeners: Mutex<HashSet<String>>,
     pub(crate) host: String,
@@ -124,9 +120,7 @@ impl AsyncClient {
             blocks: BlockCache::new(config.mapped_blocks_max.max(1)),
             unfinished_blocks: Arc::default(),
             file_maps: FileMaps::default(),
-            map_queue: Arc::new(MapQueue::new(config.runtime)),
-            prefetcher: Mutex::default(),
-            read_ahead_shares: Mutex::default(),
+            planner: Planner::default(),
             recall_listeners: Mutex::default(),
             host: config
                 .host_name

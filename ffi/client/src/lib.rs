@@ -38,7 +38,6 @@
 //! | `activity/` | the counts of calls and of traffic, for `citius top` |
 //! | `metadata/` | the cache of metadata and its leases |
 //! | `freshness/` | how old each answer may be: scans, and the reads that may have been outdated |
-//! | `prefetch/` | chooses the small files to fetch ahead, and divides the memory for large ones |
 //! | `mapped/` | the memory that is shared with a local worker |
 //! | `endpoint/` | address and token of the master, signing in, and the file of known masters |
 //! | `config`, `wait_observer` | configuration and internal limits; [`WaitObserver`] |
@@ -62,7 +61,6 @@ mod mapped;
 mod metadata;
 mod namespace;
 mod paths;
-mod prefetch;
 mod queue;
 mod read;
 mod stats;
@@ -129,7 +127,9 @@ pub use citius_wire::{
 pub mod raw {
     pub use crate::blocking::raw::Connection;
     pub use crate::read::ahead::method::{BlockRead, ReadMethod};
-    pub use crate::read::ahead::planner::{Conditions, Outlook, Plan, Planner};
+    pub use crate::read::ahead::planner::{
+        Conditions, FileRead, FileTask, Listed, Outlook, Plan, Planner, Stream, TreeListing,
+    };
     pub use citius_rpc::{Address, Deadline, Fault, installed_memory, memory_budget, usable_memory};
     pub use citius_wire as wire;
 }

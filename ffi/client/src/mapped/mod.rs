@@ -1,12 +1,11 @@
 //! The memory that this process shares with a worker on its host.
 //!
 //! - `mapping` wraps the memory mapping, and has the unsafe code. `copy` copies bytes out of a mapping.
-//! - `blocks` caches the mapped blocks, and `queue` has those that are to be mapped ahead of their readers.
+//! - `blocks` caches the mapped blocks.
 //! - `view` gives zero-copy access to a block, and `file_map` to a whole file.
 
 pub(crate) mod blocks;
 mod copy;
 pub(crate) mod file_map;
 pub(crate) mod mapping;
-pub(crate) mod queue;
 pub(crate) mod view;

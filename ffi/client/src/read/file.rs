@@ -8,8 +8,7 @@ use crate::calls::retry::Retry;
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::paths::parse_path;
-use crate::prefetch::ReadHistory;
-use crate::read::ahead::planner::Planner;
+use crate::read::ahead::planner::Stream;
 use crate::read::version::{Version, is_same_content};
 use crate::stats::add;
 use citius_rpc::Deadline;
@@ -34,8 +33,7 @@ pub(crate) struct FileState {
     first: Version,
     /// This lock is held while the current version is replaced, or while the handle is pinned to it.
     version_lock: Mutex<()>,
-    pub(crate) planner: Mutex<Planner>,
-    pub(crate) history: Mutex<ReadHistory>,
+    pub(crate) stream: Mutex<Stream>,
 }
 
 impl AsyncClient {
@@ -70,8 +68,8 @@ impl AsyncFile {
     /// Creates a handle that initially reads the version `first`.
     pub(crate) fn from_version(client: &Arc<ClientInner>, first: Version) -> Self {
         let client = Arc::clone(client);
-        let (version_lock, planner, history) = Default::default();
-        Self(Arc::new(FileState { client, first, version_lock, planner, history }))
+        let (version_lock, stream) = Default::default();
+        Self(Arc::new(FileState { client, first, version_lock, stream }))
     }
 
     /// Length of the file in bytes.

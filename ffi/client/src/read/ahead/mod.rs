@@ -1,10 +1,9 @@
 //! Read-ahead, shared by all client APIs. The client does the predicting, because a worker's shard sees only the reads of
 //! its own blocks.
 //!
-//! - `planner` decides which bytes of a file to fetch ahead, within its `credit` and its share of the memory. They do no
-//!   I/O.
+//! - `planner/` decides which bytes and files to fetch ahead, within one credit. It does no I/O.
 //! - `method` decides whether a reader on the worker's host should wait for the whole block and map it. It does no I/O.
-//! - `other_files` fetches the small files that are likely to be read next.
+//! - `other_files` lists and loads the small files that the planner chooses.
 //!
 //! Read-ahead ignores errors. They show up when the bytes are read.
 //!
@@ -12,7 +11,6 @@
 //! one lock. A long sequential scan sends a request for each 8 or 16 MiB, and up to four times as many while it waits for
 //! the store.
 
-mod credit;
 pub(crate) mod method;
 mod other_files;
 pub(crate) mod planner;
@@ -26,7 +24,7 @@ use citius_wire::{LoadReason, Persistence, ReadType};
 use core::ops::Range;
 use core::sync::atomic::Ordering;
 use method::BlockRead;
-use planner::{Conditions, Outlook, Plan, STEP_BYTES_MIN};
+use planner::{Conditions, Outlook, Plan, whole_grains};
 use std::sync::Arc;
 
 /// The read-ahead of all files of a client is limited to the workers' memory divided by this number.
@@ -50,23 +48,13 @@ impl FileState {
         let index = version.block_index(read.start);
         let at =
             Conditions { has_waited: version.has_waited.swap(false, Ordering::Relaxed), ..self.conditions(version) };
-        let mut planner = self.planner.lock();
         let Plan { ranges, advance, mappable_until, wants_block, sequence_bytes } =
-            planner.plan(read, outlook, &at, || self.client.config.runtime.now());
-        if read.end >= version.info.length && sequence_bytes > 0 {
-            self.client.read_ahead_shares.lock().leave(self);
-        } else if !advance.is_empty() {
-            // The part of the block that has been read counts too, because it is evicted only with the rest.
-            planner.share_bytes = self.share(advance.end - at.block(index.into()).start, at.memory_bytes);
-        }
-        drop(planner);
+            self.client.planner.plan(&mut self.stream.lock(), read, outlook, &at, || self.client.config.runtime.now());
         if wants_block && !version.is_mapped(index) {
             self.send_in_background(vec![load_at_owner(index, LoadReason::Speculative)], None);
         }
-        // Do not map upcoming blocks if the bytes are being streamed. The receiver may be slow, and the worker cannot
-        // evict a block while it is mapped.
-        if !advance.is_empty() && !matches!(outlook, Outlook::StreamedUntil(_)) {
-            self.map_blocks(version, index + 1, mappable_until.min(at.block(u64::from(index) + at.blocks_ahead).end));
+        if mappable_until > read.end {
+            self.map_blocks(version, index + 1, mappable_until);
         }
         let requests = ranges.into_iter().flat_map(|range| requests_for(version, range)).collect();
         self.send_in_background(requests, (!advance.is_empty()).then_some(advance));
@@ -75,8 +63,8 @@ impl FileState {
 
     /// Whether the credit pays for the rest of a block, after this read.
     pub(crate) fn try_complete(&self, version: &Version, index: u32, read: &BlockRead) -> bool {
-        read.length == read.block_bytes
-            || self.planner.lock().try_complete(index.into(), read.read_bytes, &self.conditions(version))
+        let (planner, at) = (&self.client.planner, self.conditions(version));
+        planner.try_complete(&mut self.stream.lock(), index.into(), read, &at)
     }
 
     fn conditions(&self, version: &Version) -> Conditions {
@@ -91,26 +79,18 @@ impl FileState {
         }
     }
 
-    /// Records the memory that this file's read-ahead needs. Returns its share of the memory, unless that is all of it.
-    fn share(self: &Arc<Self>, needed_bytes: u64, total_bytes: u64) -> Option<u64> {
-        let now = self.client.config.runtime.now();
-        let bytes = self.client.read_ahead_shares.lock().record(self, needed_bytes, total_bytes, now);
-        // With less than a step, the file would fetch nothing ahead, and never learn of a larger share.
-        Some(bytes.max(STEP_BYTES_MIN)).filter(|bytes| *bytes < total_bytes)
-    }
-
     /// As `note_read`, for a read from mapped memory. Only the first access to each aligned 32 KiB range (a grain) is
     /// recorded, and it counts as a read of that whole range.
     #[inline]
     pub(crate) fn note_mapped_read(self: &Arc<Self>, version: &Version, read: Range<u64>, touch: Touch) {
         if touch == Touch::First {
-            let grains = credit::whole_grains(&read);
+            let grains = whole_grains(&read);
             self.note_read(version, &(grains.start..grains.end.min(version.info.length)), Outlook::Unknown);
         }
     }
 
-    /// Queues blocks to be memory-mapped in the background, from block `first` up to the byte offset `end`. If a block
-    /// belongs to a worker on another host, mapping it can make an extra copy on this host.
+    /// Maps blocks in the background, from block `first` up to the byte offset `end`. If a block belongs to a worker on
+    /// another host, mapping it can make an extra copy on this host.
     fn map_blocks(self: &Arc<Self>, version: &Version, first: u32, end: u64) {
         let routes = self.client.rings.newest();
         if !self.client.config.map || routes.as_ref().is_some_and(|routes| routes.local_member().is_none()) {
@@ -121,7 +101,7 @@ impl FileState {
             // A short last block is not worth mapping, except to copy it here so that this host has the whole file.
             let is_copy = || routes.as_ref().is_some_and(|routes| version.local_copier(routes, index).is_some());
             if u64::from(version.block_length(index)) >= method::MAP_BYTES_MIN || is_copy() {
-                self.client.map_queue.push(self, index);
+                self.map_in_background(index);
             }
         }
     }
@@ -132,7 +112,7 @@ impl FileState {
         requests: Vec<Tracked<R>>,
         advance: Option<Range<u64>>,
     ) {
-        let answered = move |file: &Self| advance.iter().for_each(|range| file.planner.lock().record_answer(range));
+        let answered = move |file: &Self| advance.iter().for_each(|range| file.stream.lock().record_answer(range));
         if requests.is_empty() {
             return answered(self);
         }

@@ -9,7 +9,6 @@ use crate::client::ClientInner;
 use crate::error::Error;
 use crate::mapped::blocks::Slot;
 use crate::mapped::mapping::{MapError, MappedBlock};
-use crate::mapped::queue::MapsAhead;
 use crate::mapped::view::View;
 use crate::read::ahead::method::{BlockRead, MAP_BYTES_MIN, ReadMethod};
 use crate::read::ahead::planner::Outlook;
@@ -23,7 +22,6 @@ use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{MapMode, Mapped, ReadMode, ReadType, Status};
 use core::fmt;
 use core::pin::pin;
-use futures::future::BoxFuture;
 use rustix::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -186,7 +184,7 @@ impl FileState {
         if let ReadMethod::MapIfComplete { completes } = method {
             let mapped = self.map_if_complete(version, span.index, slot, budget.probe_deadline).await;
             if mapped.is_none() && completes {
-                self.client.map_queue.push(self, span.index);
+                self.map_in_background(span.index);
             }
             return Ok(mapped);
         }
@@ -204,7 +202,7 @@ impl FileState {
             note_store_wait(Server::Worker, REST_OF_BLOCK_TIMEOUT.as_micros() as u64);
             slot.is_late.set(true);
             budget.is_block_late = true;
-            self.client.map_queue.push(self, span.index);
+            self.map_in_background(span.index);
             return Ok(None);
         }
         mapped.map(Some)
@@ -461,23 +459,22 @@ impl FileState {
         let routes = version.routes(&self.client, deadline).await?;
         Ok(routes.local_member().is_some() && (version.may_be_copied() || version.has_local_owner(&routes, index)))
     }
-}
 
-impl MapsAhead for FileState {
-    fn map_ahead(&self, index: u32) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let deadline = self.client.transfer_deadline();
-            let version = self.current();
-            let Some(slot) = version.slots.get_or_make(index, &self.client.blocks) else { return };
+    /// Maps a block ahead of its reader. Errors are ignored, since the reader will meet them.
+    pub(crate) fn map_in_background(self: &Arc<Self>, index: u32) {
+        let file = Arc::clone(self);
+        drop(self.client.config.runtime.spawn(Box::pin(async move {
+            let (version, deadline) = (file.current(), file.client.transfer_deadline());
+            let Some(slot) = version.slots.get_or_make(index, &file.client.blocks) else { return };
             // If the lock is held, another call is mapping the block already.
             if slot.is_unmappable.get() || slot.try_read().is_some() || slot.map_lock.try_lock().is_none() {
                 return;
             }
-            let is_local = self.is_local(version, index, deadline).await.unwrap_or(false);
-            if is_local && self.map_block(version, index, slot, deadline).await.is_ok() {
-                add(&self.client.stats.readaheads, 1);
+            let is_local = file.is_local(version, index, deadline).await.unwrap_or(false);
+            if is_local && file.map_block(version, index, slot, deadline).await.is_ok() {
+                add(&file.client.stats.readaheads, 1);
             }
-        })
+        })));
     }
 }
 

@@ -1,5 +1,5 @@
-//! The one limit on all guesses in a file: at most three times the bytes that the program has read, plus 16 MiB. Both
-//! sides count whole grains, as workers fetch them, and count each grain once. This module does no I/O.
+//! The limit on all guesses in a file: at most three times the bytes that the program has read, plus 16 MiB. Both sides
+//! count whole grains, as workers fetch them, and count each grain once.
 
 use citius_wire::units::GRAIN_BYTES;
 use core::ops::Range;
@@ -17,6 +17,8 @@ pub(super) struct Credit {
     fetched: Grains,
     /// Credit for gaps, beyond the limit.
     pub(super) granted_bytes: u64,
+    /// The client's credit without the balance of this file, or `None` if only the file's own limit applies.
+    pub(super) others_bytes: Option<i64>,
 }
 
 impl Credit {
@@ -38,8 +40,15 @@ impl Credit {
         FETCHED_PER_READ * read_bytes + ALLOWANCE_BYTES + self.granted_bytes
     }
 
+    /// The bytes that this file has earned, less those that it has fetched.
+    pub(super) fn balance_bytes(&self) -> i64 {
+        (FETCHED_PER_READ * self.read.bytes + self.granted_bytes).cast_signed() - self.fetched.bytes.cast_signed()
+    }
+
     pub(super) fn left_bytes(&self, read_bytes: u64) -> u64 {
-        self.limit_bytes(read_bytes).saturating_sub(self.fetched.bytes)
+        let of_client =
+            self.others_bytes.map_or(u64::MAX, |bytes| (bytes + self.balance_bytes()).max(0).cast_unsigned());
+        self.limit_bytes(read_bytes).saturating_sub(self.fetched.bytes).min(of_client)
     }
 
     /// The bytes around a range that are paid for, without a gap.
@@ -87,7 +96,11 @@ impl Grains {
     }
 }
 
-pub(super) fn whole_grains(range: &Range<u64>) -> Range<u64> {
+pub(super) fn bytes_in_grains(bytes: u64) -> u64 {
+    whole_grains(&(0..bytes)).end
+}
+
+pub(crate) fn whole_grains(range: &Range<u64>) -> Range<u64> {
     let grain = GRAIN_BYTES as u64;
     range.start / grain * grain..range.end.next_multiple_of(grain)
 }

@@ -19,10 +19,10 @@ const COLD: Conditions = Conditions {
 };
 
 fn plans(reads: impl IntoIterator<Item = Range<u64>>, outlook: Outlook, at: Conditions) -> Vec<Plan> {
-    let mut planner = Planner::default();
+    let mut stream = Stream::default();
     let plan = |read| {
-        let plan = planner.plan(&read, outlook, &at, Instant::now);
-        planner.record_answer(&plan.advance);
+        let plan = stream.plan(&read, outlook, &at, Instant::now);
+        stream.record_answer(&plan.advance);
         plan
     };
     reads.into_iter().map(plan).collect()
@@ -45,11 +45,11 @@ fn advances(offsets_mib: impl IntoIterator<Item = u64>, outlook: Outlook) -> Vec
 /// The round trips that a reader has waited for, and the bytes that were fetched ahead. Without `at.has_waited` the
 /// store is quick, so no wait is reported.
 fn replay(reads: impl Iterator<Item = Range<u64>>, at: Conditions) -> (u64, u64) {
-    let (mut planner, mut arrivals) = (Planner::default(), RangeMap::new());
+    let (mut stream, mut arrivals) = (Stream::default(), RangeMap::new());
     let (mut trips, mut reported_trips, mut bytes) = (0, 0, 0);
     for read in reads {
         let has_waited = at.has_waited && core::mem::replace(&mut reported_trips, trips) < trips;
-        let plan = planner.plan(&read, Outlook::Unknown, &Conditions { has_waited, ..at }, Instant::now);
+        let plan = stream.plan(&read, Outlook::Unknown, &Conditions { has_waited, ..at }, Instant::now);
         bytes += plan.ranges.iter().map(|range| range.end - range.start).sum::<u64>();
         for range in plan.ranges.iter().chain([&read]) {
             Vec::from_iter(arrivals.gaps(range)).into_iter().for_each(|gap| arrivals.insert(gap, trips + 1));
@@ -68,16 +68,16 @@ fn headers() -> Vec<u64> {
 /// Scans 16 GiB, and returns the most requests of 16 MiB that were in flight at once. The program takes `per_mib` for
 /// each MiB, and the store answers after 200 ms.
 fn requests_in_flight(outlook: Outlook, per_mib: Duration) -> u64 {
-    let (mut planner, mut now, mut most) = (Planner::default(), Instant::now(), 0);
+    let (mut stream, mut now, mut most) = (Stream::default(), Instant::now(), 0);
     let mut in_flight: VecDeque<(Range<u64>, Instant)> = VecDeque::new();
     for read in mibs(0..16 << 10) {
-        let ahead = planner.plan(&read, outlook, &COLD, || now).advance;
+        let ahead = stream.plan(&read, outlook, &COLD, || now).advance;
         in_flight.extend((!ahead.is_empty()).then_some((ahead, now + Duration::from_millis(200))));
         most = most.max(in_flight.iter().map(|(range, _)| range.end - range.start).sum());
         now += per_mib;
         while let Some((range, due)) = in_flight.pop_front_if(|(range, due)| range.start <= read.start || *due <= now) {
             now = now.max(due);
-            planner.record_answer(&range);
+            stream.record_answer(&range);
         }
     }
     most / STEP_BYTES_MAX
@@ -132,10 +132,10 @@ fn the_guesses_of_the_kernel_earn_nothing() {
 #[test]
 fn a_window_has_small_requests_only_while_its_reader_waits() {
     let largest_mib = |has_answers| {
-        let mut planner = Planner::default();
+        let mut stream = Stream::default();
         let plan = |read| {
-            let plan = planner.plan(&read, Outlook::Unknown, &COLD, Instant::now);
-            planner.record_answer(if has_answers { &plan.advance } else { &(0..0) });
+            let plan = stream.plan(&read, Outlook::Unknown, &COLD, Instant::now);
+            stream.record_answer(if has_answers { &plan.advance } else { &(0..0) });
             plan.ranges
         };
         let later = mibs(0..200).flat_map(plan).filter(|range| range.start >= 256 * MIB);
@@ -147,8 +147,8 @@ fn a_window_has_small_requests_only_while_its_reader_waits() {
 #[test]
 fn blocks_are_mapped_ahead_only_up_to_the_bytes_that_a_slow_store_still_owes() {
     let mappable = |has_waited| {
-        let (mut planner, at) = (Planner::default(), Conditions { has_waited, ..COLD });
-        let plans = mibs(0..100).map(|read| planner.plan(&read, Outlook::Unknown, &at, Instant::now));
+        let (mut stream, at) = (Stream::default(), Conditions { has_waited, ..COLD });
+        let plans = mibs(0..100).map(|read| stream.plan(&read, Outlook::Unknown, &at, Instant::now));
         plans.map(|plan| plan.mappable_until / MIB).max().unwrap()
     };
     assert!(mappable(true) == 2 && mappable(false) > 256);
@@ -239,13 +239,13 @@ fn only_many_reads_all_over_a_file_fetch_their_blocks() {
 
 #[test]
 fn a_block_is_completed_only_with_credit_and_room() {
-    let mut planner = Planner::default();
-    planner.plan(&(0..8 * MIB), Outlook::Unknown, &COLD, Instant::now);
-    assert!(!planner.try_complete(0, 8 * MIB, &COLD));
-    assert!(planner.try_complete(0, 16 * MIB, &COLD), "other handles have read as much");
-    planner.share_bytes = Some(MIB);
-    planner.plan(&(64 * MIB..127 * MIB), Outlook::Unknown, &COLD, Instant::now);
-    assert!(!planner.try_complete(1, 63 * MIB, &COLD));
+    let mut stream = Stream::default();
+    stream.plan(&(0..8 * MIB), Outlook::Unknown, &COLD, Instant::now);
+    assert!(!stream.try_complete(0, 8 * MIB, &COLD));
+    assert!(stream.try_complete(0, 16 * MIB, &COLD), "other handles have read as much");
+    stream.share_bytes = Some(MIB);
+    stream.plan(&(64 * MIB..127 * MIB), Outlook::Unknown, &COLD, Instant::now);
+    assert!(!stream.try_complete(1, 63 * MIB, &COLD));
 }
 
 #[test]
@@ -265,17 +265,17 @@ proptest! {
     fn runs_that_save_no_waits_never_exceed_the_credit(
         runs in prop::collection::vec((1u64..1000, 1u64..64, -200i64..200, 1u64..16), 1..12),
     ) {
-        let (mut planner, mut read, mut fetched) = (Planner::default(), RangeSet::new(), RangeSet::new());
+        let (mut stream, mut read, mut fetched) = (Stream::default(), RangeSet::new(), RangeSet::new());
         let bytes = |set: &RangeSet<u64>| set.iter().map(|range| range.end - range.start).sum::<u64>();
         for (number, (block, grains, step, reads)) in (0..).zip(runs) {
             let at = Conditions { file_bytes: 1 << 40, ..COLD };
             for index in 0..reads as i64 {
                 let start = ((number * 1100 + block + 4) * 64 * MIB).strict_add_signed(index * step * GRAIN as i64);
                 let range = start..(start + grains * GRAIN).min((start + 1).next_multiple_of(64 * MIB));
-                fetched.extend(planner.plan(&range, Outlook::Unknown, &at, Instant::now).ranges);
+                fetched.extend(stream.plan(&range, Outlook::Unknown, &at, Instant::now).ranges);
                 fetched.insert(range.clone());
                 read.insert(range);
-                if planner.try_complete(start / (64 * MIB), 0, &at) {
+                if stream.try_complete(start / (64 * MIB), 0, &at) {
                     fetched.insert(at.block(start / (64 * MIB)));
                 }
                 prop_assert!(bytes(&fetched) <= 3 * bytes(&read) + 16 * MIB);
