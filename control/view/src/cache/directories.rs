@@ -57,6 +57,8 @@ struct Tree {
     stamp: ListingStamp,
     /// The directories for which the cache has got newer information since the listing began.
     outdated: BTreeSet<String>,
+    /// The directories and names that stats have found meanwhile. They outdate only a listing that lacks them.
+    found: Vec<(String, String)>,
 }
 
 impl Tree {
@@ -136,16 +138,22 @@ impl Directories {
         let recent = Tolerance::of_interval(interval, now_ms).since;
         let stamp = ListingStamp { directory: top, serial: self.serial, at_ms: now_ms, recent };
         self.trees.truncate(TREES_MAX - 1);
-        self.trees.push_front(Tree { stamp: stamp.clone(), outdated: BTreeSet::new() });
+        self.trees.push_front(Tree { stamp: stamp.clone(), outdated: BTreeSet::new(), found: Vec::new() });
         stamp
     }
 
     /// Returns the `ListingStamp` with which to cache one directory from the recursive listing `tree`, or `None` if the
     /// cache has newer information about that directory.
-    pub(super) fn stamp_in_tree(&mut self, tree: &ListingStamp, path: &str) -> Option<ListingStamp> {
+    pub(super) fn stamp_in_tree(
+        &mut self,
+        tree: &ListingStamp,
+        path: &str,
+        is_listed: impl Fn(&str) -> bool,
+    ) -> Option<ListingStamp> {
         let directory = (tree.directory.0, path.to_owned());
-        self.trees.iter().find(|running| running.stamp.serial == tree.serial && !running.outdated.contains(path))?;
-        if self.follow(&directory).gap_at("").1.is_some_and(|listed_ms| listed_ms >= tree.at_ms) {
+        let Tree { outdated, found, .. } = self.trees.iter().find(|running| running.stamp.serial == tree.serial)?;
+        let is_outdated = outdated.contains(path) || found.iter().any(|(own, name)| own == path && !is_listed(name));
+        if is_outdated || self.follow(&directory).gap_at("").1.is_some_and(|listed_ms| listed_ms >= tree.at_ms) {
             return None;
         }
         Some(ListingStamp { directory, serial: self.serial, ..*tree })
@@ -181,8 +189,24 @@ impl Directories {
 
     /// Records that a path may exist now, whatever the listings in progress will say.
     pub(super) fn mark_changed(&mut self, mount: MountId, path: &str) {
+        self.outdate(mount, split(path).0);
+        self.add_name(mount, path);
+    }
+
+    /// The same for a path that a stat has found, and that a listing in progress will probably show too.
+    pub(super) fn mark_found(&mut self, mount: MountId, path: &str) {
+        if self.trees.iter().any(|tree| tree.covers(mount, path) && tree.found.len() >= TREE_CHANGES_MAX) {
+            return self.mark_changed(mount, path);
+        }
         let (parent, name) = split(path);
-        self.outdate(mount, parent);
+        for tree in self.trees.iter_mut().filter(|tree| tree.covers(mount, parent)) {
+            tree.found.push((parent.to_owned(), name.to_owned()));
+        }
+        self.add_name(mount, path);
+    }
+
+    fn add_name(&mut self, mount: MountId, path: &str) {
+        let (parent, name) = split(path);
         let Some(directory) = self.by_path.peek_mut(&(mount, parent.to_owned())) else { return };
         self.serial += 1;
         let changed = Name { changed_serial: self.serial, gap_ms: directory.gap_at(name).1 };

@@ -255,7 +255,7 @@ impl MetadataCache {
         }
         drop(shard);
         match (existed, exists) {
-            (false, true) => self.directories.lock().mark_changed(mount, path),
+            (false, true) => self.directories.lock().mark_found(mount, path),
             (true, false) => self.directories.lock().remove(mount, path),
             _ => {}
         }

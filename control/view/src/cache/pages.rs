@@ -51,7 +51,8 @@ impl MetadataCache {
     /// Caches all entries of one directory from a recursive listing, unless the directory has changed since that
     /// listing began. Returns whether the entries replaced different cached metadata.
     pub(crate) fn keep_directory(&self, tree: &ListingStamp, path: &str, entries: &[(String, Found)]) -> bool {
-        let Some(stamp) = self.directories.lock().stamp_in_tree(tree, path) else { return false };
+        let is_listed = |name: &str| entries.iter().any(|(listed, _)| listed == name);
+        let Some(stamp) = self.directories.lock().stamp_in_tree(tree, path, is_listed) else { return false };
         let keep = |after, entries| !self.keep_page(&stamp, Some(after), entries, ListedFor::Reader).is_empty();
         keep("", entries) | entries.last().is_some_and(|(last, _)| keep(last, &[]))
     }
@@ -367,6 +368,11 @@ mod tests {
         assert_eq!(after(|cache| cache.changed(MOUNT, "e/b", None, 2_000)), Some(vec![entry("a", 1)]));
         assert_eq!(after(|cache| cache.changed(MOUNT, "d/b", None, 2_000)), None);
         assert_eq!(after(|cache| drop(cache.changed_under(MOUNT, "d"))), None);
+        fn stat(cache: &MetadataCache, path: &str, found: Found) {
+            cache.keep_stat(cache.fetch_stamp(MOUNT, path, 2_000), MOUNT, path, found);
+        }
+        assert_eq!(after(|cache| stat(cache, "d/a", entry("a", 2).1)), Some(vec![entry("a", 2)]));
+        assert_eq!(after(|cache| stat(cache, "d/b", entry("b", 2).1)), None);
     }
 
     #[test]

@@ -12,7 +12,7 @@ mod trees;
 
 use std::sync::Arc;
 
-use citius_wire::NamespacePath;
+use citius_wire::{MountId, NamespacePath};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -81,9 +81,13 @@ impl View {
             return;
         }
         let unsized_tree = self.planner.walks.lock().on_wait((source.path.as_str(), directory.as_str()), asker, size);
+        // A listing that has lost a race with an older answer is known to its end, but tells no size.
+        let is_listed = |top: (MountId, &str)| {
+            self.cache.listed_names(top, Since::EVER).and(self.cache.page(top, "", Since::EVER)).is_some()
+        };
         if let Some((top, pages)) = unsized_tree
             && let Some(top) = path_of(top)
-            && self.cache.listed_names((source.id, source.relative(&top)), Since::EVER).is_none()
+            && !is_listed((source.id, source.relative(&top)))
         {
             self.list_top_in_background(source, top, pages);
         }
