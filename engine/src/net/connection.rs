@@ -325,7 +325,10 @@ impl Connection {
                 this.file(shard, request.handle).map(|file| shard.resident(&file))
             })?,
             Kind::ReadAhead => self.spawn_request(shard, head, async |this, shard, request: ReadAhead| {
-                shard.read_ahead(&this.file(shard, request.handle)?, request).await.map(|()| Done {})
+                shard
+                    .read_ahead(&this.file(shard, request.handle)?, request, this.until_closed())
+                    .await
+                    .map(|()| Done {})
             })?,
             Kind::FindSource if self.caller.role == Role::Administrator => {
                 self.spawn_request(shard, head, async |_, shard, request: FindSource| {

@@ -4,15 +4,13 @@ use super::cached_block::Hold;
 use super::fetch::{Fill, keeps_being_freed};
 use super::join::Layout;
 use super::memory::failure_of;
-use super::read::not_cached;
+use super::read::{not_cached, unless_cancelled};
 use super::{AttachedFile, BlockRange, Shard};
 use crate::cache::{AccessKind, Event, FilePath, Purpose};
 use crate::tier::mem::{BlockMem, JoinState, MemError, Memory};
 use citius_wire::{ClientId, Counters, Failure, Load, LoadReason, Map, MapMode, Mapped, Status};
-use futures::future::{Either, OptionFuture, select};
 use std::mem::discriminant;
 use std::os::fd::OwnedFd;
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -99,17 +97,14 @@ impl Shard {
         cancelled: impl Future<Output = ()>,
     ) -> Result<(), Failure> {
         let wanted = file.whole_block(index)?;
+        let (loads, bytes) = (&self.worker_state()?.loads, u64::from(wanted.block_length));
+        let admit = |of_store| loads.admit((client, file.claims.mount), bytes, of_store);
+        let in_flight = unless_cancelled(cancelled, self.limit_of_store(file, &wanted).await?.map(admit)).await?;
         let mode = match reason {
             LoadReason::Requested => MapMode::Complete,
             LoadReason::Copy => MapMode::Copy,
             LoadReason::Upcoming => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Read)).await,
             LoadReason::Speculative => return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Speculation)).await,
-        };
-        let (loads, bytes) = (&self.worker_state()?.loads, u64::from(wanted.block_length));
-        let admit = |of_store| loads.admit((client, file.claims.mount), bytes, of_store);
-        let turn = pin!(OptionFuture::from(self.limit_of_store(file, &wanted).await?.map(admit)));
-        let Either::Right((in_flight, _)) = select(pin!(cancelled), turn).await else {
-            return Err(Failure::new(Status::Unavailable, "the load was cancelled"));
         };
         let placed = self.place_in_joined_file(file, &wanted).await;
         let hold = self.retry_after_refresh(async || self.load_rested(file, &wanted, mode, Fill::Load).await).await?;

@@ -18,9 +18,9 @@ use crate::net::outbox::Outbox;
 use citius_understore::{Budget, FileId};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{BlockId, Failure, Kind, Miss, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
-use futures::future::OptionFuture;
+use futures::future::{Either, OptionFuture, select};
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -165,11 +165,16 @@ impl Shard {
         Box::pin(self.read_missing(file, &wanted, read.mode)).await
     }
 
-    /// Fetches bytes that a client expects to read, or that a draining worker hands on.
+    /// Fetches bytes that a client expects to read, unless `cancelled` ends before their turn, or that a draining worker hands on.
     ///
     /// # Errors
     /// As [`Shard::read_cold`]; `NoSpace`.
-    pub(crate) async fn read_ahead(self: &Rc<Self>, file: &Rc<AttachedFile>, ahead: ReadAhead) -> Result<(), Failure> {
+    pub(crate) async fn read_ahead(
+        self: &Rc<Self>,
+        file: &Rc<AttachedFile>,
+        ahead: ReadAhead,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<(), Failure> {
         let mut wanted = file.read_range(ahead.offset, 1, |_| None)?;
         // The range begins with the sector of the offset, but the length counts from the offset itself.
         let end = (ahead.offset - wanted.block_start) as u32 + ahead.length.clamp(1, wanted.block_length);
@@ -178,7 +183,7 @@ impl Shard {
             // The range has no pages and is not in flight yet, so a reader who gets there first does not wait for this.
             let (budget, id) = (&self.worker_state()?.budget, FileId(file.claims.file.0));
             let share = |of_store| budget.read_ahead(id, file.client, wanted.range.len() as u64, of_store);
-            let _in_flight = OptionFuture::from(self.limit_of_store(file, &wanted).await?.map(share)).await;
+            let _in_flight = unless_cancelled(cancelled, self.limit_of_store(file, &wanted).await?.map(share)).await?;
             return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Load)).await;
         }
         // The draining worker may not have heard of a newer version, whose pin the old one would take.
@@ -382,6 +387,17 @@ impl Shard {
         // its memory, so nothing in it may be written again; and memory that was corrupt once is not trusted again.
         self.remove_block(wanted.block);
         Ok(())
+    }
+}
+
+/// Waits for a request's turn in the budget, if it needs one.
+pub(super) async fn unless_cancelled<F: Future>(
+    cancelled: impl Future<Output = ()>,
+    turn: Option<F>,
+) -> Result<Option<F::Output>, Failure> {
+    match select(pin!(cancelled), pin!(OptionFuture::from(turn))).await {
+        Either::Left(_) => Err(Failure::new(Status::Unavailable, "the fetch was cancelled")),
+        Either::Right((in_flight, _)) => Ok(in_flight),
     }
 }
 
