@@ -11,8 +11,7 @@ use super::{ShardInbox, ShardMessage};
 use crate::agent::HeldBlock;
 use crate::cache::policy::{Eviction, TierChoice};
 use crate::cache::{
-    Cache, CacheConfig, Command, DeviceLimits, DeviceRead, EntryId, Event, FilePath, Heat, Phase, Purpose, Refusal,
-    Ticket,
+    Cache, CacheConfig, Command, DeviceLimits, DeviceRead, EntryId, Event, FilePath, Heat, Purpose, Refusal, Ticket,
 };
 use crate::error::{Error, Result};
 use crate::tier::disk::{BlockFile, Device, DeviceConfig, DiskError, Folder, Job, Piece, Record, Store, TierConfig};
@@ -159,7 +158,7 @@ impl SharedCache {
             }
         }
         let tier_names = tiers.iter().map(|tier| tier.name.clone()).collect();
-        let capacity_bytes = memory_bytes + devices.iter().map(|device| device.capacity_bytes).sum::<u64>();
+        let capacity_bytes = memory_bytes.max(devices.iter().map(|device| device.capacity_bytes).sum());
         let cache = Cache::new(&CacheConfig { memory_bytes, memfds_max, eviction, devices, tier_names, tier_choice });
         let this = Arc::new(Self {
             state: Mutex::new(State { cache, shards: Vec::new(), waiters: HashMap::new(), stored: HashMap::new() }),
@@ -258,12 +257,12 @@ impl SharedCache {
     }
 
     /// Copies the blocks in memory to the devices, lets those finish their jobs, and releases their folders.
-    pub(crate) async fn stop_devices(self: &Arc<Self>, phase: Phase) {
+    pub(crate) async fn stop_devices(self: &Arc<Self>) {
         let flush = async {
-            self.send([Event::Stopping(phase)]);
+            self.send([Event::Stopping]);
             while !self.ask(Cache::is_flushed) {
                 tokio::time::sleep(FLUSH_INTERVAL).await;
-                self.send([Event::Stopping(phase)]);
+                self.send([Event::Stopping]);
             }
         };
         if self.has_devices() && tokio::time::timeout(FLUSH_TIMEOUT, flush).await.is_err() {
@@ -512,7 +511,7 @@ impl SharedCache {
 
     /// The use of devices, pins and quotas, and the predicted misses.
     pub(crate) fn usage(&self) -> CacheUsage {
-        let prediction = self.sample.predict(self.memory_bytes + self.disk_bytes());
+        let prediction = self.sample.predict(self.memory_bytes.max(self.disk_bytes()));
         let state = self.lock();
         let usage = |(number, disk): (usize, &Disk)| {
             let (used_bytes, blocks) = state.cache.device_usage(number);

@@ -9,14 +9,12 @@ use crate::config::Config;
 use crate::endpoint::Endpoint;
 use crate::endpoint::sign_in::{RENEWAL_CHECK_INTERVAL, Renewal};
 use crate::error::Error;
-use crate::freshness::{EarlierReads, Scans};
+use crate::freshness::{EarlierReads, ReadBoard, Scans};
 use crate::mapped::blocks::BlockCache;
 use crate::mapped::file_map::FileMaps;
-use crate::mapped::queue::MapQueue;
 use crate::metadata::MetadataCache;
 use crate::metadata::stale_versions::StaleVersions;
-use crate::prefetch::Prefetcher;
-use crate::prefetch::shares::Shares;
+use crate::read::ahead::planner::Planner;
 use crate::stats::{ClientStats, Stats};
 use citius_rpc::{Deadline, Dialer, Fault, Masters, Peers, Runtime, Usage, boxed, race};
 use citius_wire::{ClientId, LEADER_PROBE_INTERVAL, MountId, Serial, Status};
@@ -48,6 +46,7 @@ pub(crate) struct ClientInner {
     pub(crate) metadata: Arc<Mutex<MetadataCache>>,
     pub(crate) scans: Mutex<Scans>,
     pub(crate) earlier_reads: Arc<Mutex<EarlierReads>>,
+    pub(crate) read_board: Mutex<ReadBoard>,
     pub(crate) peers: Peers,
     pub(crate) rings: Rings,
     /// Each query for the reason of a wait holds a clone, so that they can be counted.
@@ -62,9 +61,7 @@ pub(crate) struct ClientInner {
     pub(crate) unfinished_blocks: Arc<()>,
     pub(crate) file_maps: FileMaps,
     pub(crate) session: Arc<Session>,
-    pub(crate) map_queue: Arc<MapQueue>,
-    pub(crate) prefetcher: Mutex<Prefetcher>,
-    pub(crate) read_ahead_shares: Mutex<Shares>,
+    pub(crate) planner: Planner,
     /// The sockets of the workers whose recalls of mapped blocks a task waits for.
     pub(crate) recall_listeners: Mutex<HashSet<String>>,
     pub(crate) host: String,
@@ -114,6 +111,7 @@ impl AsyncClient {
                 .shared_reads
                 .clone()
                 .map_or_else(|| Arc::new(Mutex::new(EarlierReads::new(config.is_posix_mount()))), |shared| shared.0),
+            read_board: Mutex::default(),
             peers: Peers::new(Arc::clone(&dialer)),
             rings: Rings::default(),
             questions: Arc::default(),
@@ -124,9 +122,7 @@ impl AsyncClient {
             blocks: BlockCache::new(config.mapped_blocks_max.max(1)),
             unfinished_blocks: Arc::default(),
             file_maps: FileMaps::default(),
-            map_queue: Arc::new(MapQueue::new(config.runtime)),
-            prefetcher: Mutex::default(),
-            read_ahead_shares: Mutex::default(),
+            planner: Planner::default(),
             recall_listeners: Mutex::default(),
             host: config
                 .host_name
