@@ -37,7 +37,7 @@ struct MovedFile {
     is_current: bool,
 }
 
-/// What a rename may do to its target.
+/// The state of the target of a rename, as this mount knows it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Target {
     MustBeFree,
