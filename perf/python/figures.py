@@ -44,7 +44,7 @@ PACKAGES = {"folder": [], "transfers": ["citius", "awscrt"], "table": []}
 RANGES_IN_FLIGHT, RANGE_BYTES = 12, 16 * MIB
 FILES_PER_DIRECTORY = 100
 UPLOAD_TIMEOUT, SILENCE = 600, 0.5
-# The default of Citius. The other mounts that share a bucket trust their metadata for as long.
+# The longest that a scan trusts metadata in Citius. The other mounts that share a bucket always trust it for as long.
 METADATA_AGE = "30s"
 JUICEFS_VOLUME = "juicefs"
 

@@ -22,8 +22,8 @@ METHOD = """\
 - **Each figure is the median of {run.rounds} rounds**, with the slowest and the fastest in brackets. The sides take turns in
   each workload, and another one begins in each round. All processes share the cores, so small differences mean little.
 - **Each workload has a new mount** with an empty cache. *Again* is the next pass, which the kernel's cache may serve.
-- **Only modes with the same promise are compared.** The run fails if the bucket lacks promised bytes. Mounts of plain
-  objects trust their metadata for {run.metadata_age}. JuiceFS reads a copy in its own format, and has its metadata in a local SQLite
+- **Only modes with the same promise are compared.** The run fails if the bucket lacks promised bytes. Citius trusts its metadata
+  for a second outside a scan, and other mounts of plain objects for {run.metadata_age}. JuiceFS reads a copy in its own format, and has its metadata in a local SQLite
   file, so it never asks the bucket for a listing.
 - **Each mount has its defaults**, a folder for its cache, and the options below.
 """
