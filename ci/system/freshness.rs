@@ -188,3 +188,32 @@ fn an_outdated_read_fails_the_next_replacement_of_its_file() {
     bucket.prefix.put("d/003", b"theirs".to_vec());
     assert_eq!(["002", "003"].map(replace), [Ok(()); 2]);
 }
+
+#[test]
+fn an_outdated_read_does_not_bring_a_deleted_file_back() {
+    let bucket = Distant::new("fresh-deleted", (3, 10), &[HOUR]);
+    let client = bucket.local.client();
+    let replace = |name| write(&client, name, WriteType::CacheThrough).map_err(|error| error.status());
+    (0..3).for_each(|number| read(&client, number));
+    ["d/000", "d/001", "d/002"].into_iter().for_each(|key| bucket.prefix.delete(key));
+    sleep(3 * SECOND);
+    (0..2).for_each(|number| read(&client, number));
+    assert_eq!(["000", "000", "002"].map(replace), [Err(Status::Conflict), Err(Status::Conflict), Ok(())]);
+    assert_eq!(client.delete("/data/d/001", false).unwrap_err().status(), Status::NotFound);
+    assert_eq!(length(&client, "000"), Err(Status::NotFound));
+    assert_eq!(replace("000"), Ok(()));
+}
+
+#[test]
+fn a_second_save_in_the_background_does_not_replace_what_the_first_one_has_left_alone() {
+    let bucket = Distant::new("fresh-behind", (1, 10), &[HOUR]);
+    let client = bucket.local.client();
+    let replace = || write(&client, "000", WriteType::AsyncThrough).map_err(|error| error.status());
+    read(&client, 0);
+    bucket.prefix.put("d/000", b"theirs".to_vec());
+    read(&client, 0);
+    assert_eq!(replace(), Ok(()));
+    drop(client.persist("/data/d"));
+    assert_eq!(replace(), Err(Status::Conflict));
+    assert_eq!(bucket.prefix.get("d/000").unwrap(), b"theirs");
+}

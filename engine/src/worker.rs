@@ -21,7 +21,7 @@ use crate::warm_restart::{Keeper, KeeperConfig, KeptMemory, Label, Takeover};
 use citius_rpc::{Standby, boxed};
 use citius_shares::ConnectionSlots;
 use citius_understore::{Bridge, Registry};
-use citius_wire::units::PAGE_BYTES;
+use citius_wire::units::{PAGE_BYTES, room_bytes};
 use citius_wire::{
     CacheUsage, ClusterId, Counters, FileKey, Incarnation, Member, MountId, Register, Ring, Token, WorkerId,
 };
@@ -203,7 +203,7 @@ impl Worker {
             .map_err(|error| Error::Memory(error.to_string()))?;
         let Shards { threads, inboxes: shards, mut memory, cache, uses_glommio } =
             start_shards(&config, &grant, &journal).await?;
-        let disk_weight = cache.disk_bytes() / PAGE_BYTES as u64;
+        let disk_weight = (room_bytes(memory.bytes, cache.disk_bytes()) - memory.bytes) / PAGE_BYTES as u64;
         let member = Member {
             worker: WorkerId(config.worker),
             incarnation: Incarnation(config.incarnation),

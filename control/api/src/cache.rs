@@ -77,7 +77,7 @@ impl Report {
 /// The reasons that may have kept loaded `bytes` out of the cache.
 fn reasons_for_eviction(client: &Client, bytes: u64) -> String {
     let rules = client.cache_rules().unwrap_or_default();
-    let capacity = crate::status(client).map_or(u64::MAX, |cluster| cluster.room_bytes());
+    let capacity = crate::status(client).map_or(u64::MAX, |cluster| cluster.room_bytes);
     let pinned: u64 = rules.iter().filter(|rule| rule.is_pinned).map(|rule| rule.used_bytes).sum();
     let reasons = [
         (bytes > capacity).then(|| format!("the files are larger than the cache of {}", human_bytes(capacity))),

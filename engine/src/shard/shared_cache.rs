@@ -16,6 +16,7 @@ use crate::cache::{
 use crate::error::{Error, Result};
 use crate::tier::disk::{BlockFile, Device, DeviceConfig, DiskError, Folder, Job, Piece, Record, Store, TierConfig};
 use citius_shares::SharedPool;
+use citius_wire::units::room_bytes;
 use citius_wire::{BlockId, CacheUsage, ClusterId, DeviceState, DeviceUsage, FileKey, Place, Recalled, SharedLimit};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -158,7 +159,7 @@ impl SharedCache {
             }
         }
         let tier_names = tiers.iter().map(|tier| tier.name.clone()).collect();
-        let capacity_bytes = memory_bytes.max(devices.iter().map(|device| device.capacity_bytes).sum());
+        let capacity_bytes = room_bytes(memory_bytes, devices.iter().map(|device| device.capacity_bytes).sum());
         let cache = Cache::new(&CacheConfig { memory_bytes, memfds_max, eviction, devices, tier_names, tier_choice });
         let this = Arc::new(Self {
             state: Mutex::new(State { cache, shards: Vec::new(), waiters: HashMap::new(), stored: HashMap::new() }),
@@ -511,7 +512,7 @@ impl SharedCache {
 
     /// The use of devices, pins and quotas, and the predicted misses.
     pub(crate) fn usage(&self) -> CacheUsage {
-        let prediction = self.sample.predict(self.memory_bytes.max(self.disk_bytes()));
+        let prediction = self.sample.predict(room_bytes(self.memory_bytes, self.disk_bytes()));
         let state = self.lock();
         let usage = |(number, disk): (usize, &Disk)| {
             let (used_bytes, blocks) = state.cache.device_usage(number);

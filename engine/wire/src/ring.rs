@@ -34,7 +34,7 @@ pub struct Member {
     pub shards: u16,
     /// Its share of the blocks relative to the other workers: the size of all its tiers in pages of 2 MiB.
     pub weight: u64,
-    /// The part of `weight` that is on disks.
+    /// The part of `weight` that only disks have room for.
     #[rkyv(with = crate::Added<53>)]
     pub disk_weight: u64,
     /// The name of its zone, such as a cloud's availability zone; empty if it has none.

@@ -24,6 +24,11 @@ pub const BLOCK_BYTES_MIN: u32 = PAGE_BYTES as u32;
 /// The largest block size that a file can have.
 pub const BLOCK_BYTES_MAX: u32 = 1 << 30;
 
+/// The bytes that a worker can cache. Its disks also have the blocks that are in its memory, so the two do not add up.
+pub fn room_bytes(memory_bytes: u64, disk_bytes: u64) -> u64 {
+    memory_bytes.max(disk_bytes)
+}
+
 /// Sectors in a grain.
 pub const SECTORS_PER_GRAIN: usize = GRAIN_BYTES / SECTOR_BYTES;
 /// Grains in a page: the width of the validity bitmap.

@@ -95,6 +95,22 @@ def test_the_kernel_shows_no_old_answer_of_a_scan_to_another_process(here, put, 
     assert subprocess.check_output(["stat", "--format=%s", here / "d/last/file"]) == b"6\n"
 
 
+def test_the_kernel_shows_no_deleted_directory_of_a_scan_to_another_process(here, put, bucket, directory):
+    for number in range(100):
+        put(f"d/{number:03}", b"old")
+    put("d/last/file", b"old")
+    time.sleep(2 * SECOND)
+    paths = sorted(path for path in (here / "d").iterdir() if path.name != "last")
+    # SeaweedFS keeps an empty directory.
+    for name in ["file", ""]:
+        bucket.Object(f"{directory.removeprefix('/s3/')}/d/last/{name}").delete()
+    for path in paths:
+        path.stat()
+        time.sleep(SECOND / 70)
+    (here / "d/last").stat()
+    assert subprocess.run(["test", "-d", here / "d/last"], check=False).returncode == 1
+
+
 @pytest.mark.parametrize(("old", "again"), [(b"old", "folder"), (b"old", "library"), (None, "folder")])
 @pytest.mark.parametrize("reader", ["folder", "library"])
 def test_an_outdated_read_through_one_interface_guards_a_write_through_the_other(
@@ -280,3 +296,33 @@ def test_an_append_after_an_outdated_read_keeps_both_lines(here, put, stored):
     with open(here / "log", "ab") as log:
         log.write(b"mine\n")
     assert (stored() / "log").read_bytes() == b"a\nother\nmine\n"
+
+
+@pytest.mark.parametrize("way", ["folder", "library"])
+def test_an_append_does_not_excuse_an_outdated_read(cluster, here, put, stored, directory, way):
+    client = citius.connect()
+
+    def opened(mode):
+        return open(here / "log", mode) if way == "folder" else client.open(f"{directory}/log", mode)
+
+    def read():
+        with opened("rb") as log:
+            return log.read()
+
+    def write(mode, content):
+        with opened(mode) as log:
+            log.write(content)
+
+    put("log", b"a\n")
+    cluster.run("mount", "set", "/s3", "--sync-interval=1h")
+    try:
+        read()
+        put("log", b"a\nother\n")
+        assert read() == b"a\n"
+    finally:
+        cluster.run("mount", "set", "/s3", "--sync-interval=auto")
+    write("ab", b"mine\n")
+    with pytest.raises(OSError, check=lambda error: error.errno in (errno.EBUSY, errno.ESTALE)):
+        write("wb", b"a\nmine\n")
+    assert (stored() / "log").read_bytes() == read() == b"a\nother\nmine\n"
+    write("wb", b"")

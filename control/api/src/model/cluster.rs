@@ -32,6 +32,9 @@ pub struct Cluster {
     pub totals: Totals,
     /// The tiers of all live workers, fastest first.
     pub tiers: Vec<Tier>,
+    /// The bytes of files without a pin that all live workers can hold.
+    #[serde(skip)]
+    pub room_bytes: u64,
     /// The hit ratios that other sizes of the cache would have.
     pub sizing: Sizing,
     /// Files that wait to be persisted.
@@ -205,6 +208,7 @@ pub struct Device {
 impl Cluster {
     pub(crate) fn new(info: ClusterInfo, masters: Vec<Master>) -> Self {
         let tiers = sum_tiers(&info.workers);
+        let room_bytes = info.workers.iter().filter(|worker| worker.live).map(room_of).fold(0, u64::saturating_add);
         let mut stores = MountTraffic::default();
         info.mounts.iter().for_each(|mount| stores.add(&mount.traffic));
         let reread_bytes = info.interfaces.iter().fold(0, |sum, traffic| traffic.reread_bytes.saturating_add(sum));
@@ -222,8 +226,9 @@ impl Cluster {
             health: Health::new(&info.warnings, &workers),
             totals: Totals::new(reread_bytes, |name| live().map(|worker| worker.counter(name)).sum())
                 .with_savings(info.reads, &stores),
-            sizing: Sizing::new(&info.prediction, room_of(&tiers)),
+            sizing: Sizing::new(&info.prediction, room_bytes),
             tiers,
+            room_bytes,
             backlog: info.backlog.into(),
             interfaces: info.interfaces.into_iter().map(Interface::from).collect(),
             masters,
@@ -242,16 +247,11 @@ impl Cluster {
     pub fn capacity_bytes(&self) -> u64 {
         self.tiers.iter().map(|tier| tier.capacity_bytes).sum()
     }
-
-    /// The bytes of files without a pin that all live workers can hold. Disks also have the blocks that are in memory.
-    pub fn room_bytes(&self) -> u64 {
-        room_of(&self.tiers)
-    }
 }
 
-fn room_of(tiers: &[Tier]) -> u64 {
-    let mut sizes = tiers.iter().map(|tier| tier.capacity_bytes);
-    sizes.next().unwrap_or(0).max(sizes.sum())
+fn room_of(worker: &WorkerInfo) -> u64 {
+    let mut sizes = worker.tiers().map(|tier| tier.capacity_bytes);
+    citius_wire::units::room_bytes(sizes.next().unwrap_or(0), sizes.fold(0, u64::saturating_add))
 }
 
 fn sum_tiers(workers: &[WorkerInfo]) -> Vec<Tier> {

@@ -198,7 +198,7 @@ impl JobProgress {
 
 /// The bytes that the workers can hold, or `u64::MAX` if it is unknown.
 fn capacity_bytes(client: &Client) -> u64 {
-    citius_api::status(client).ok().map(|cluster| cluster.room_bytes()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
+    citius_api::status(client).ok().map(|cluster| cluster.room_bytes).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
 }
 
 /// Warns of a load that cannot fit, before it is submitted. Returns the bytes beyond which it needs a warning later.

@@ -1,55 +1,14 @@
-//! Tells the scan and the earlier reads of the calling process about each call, and asks how old the answer may be.
+//! Tells the scan of the calling process about each call, and asks how old the answer may be.
 
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
-use crate::freshness::{Asker, Loss, Need, Read, Reader, Scan, Subject, sight_of};
-use citius_wire::{EarlierRead, EntryKind, FileInfo, Freshness, Operation, Outcome, Status, WriteType};
+use crate::freshness::{Asker, Need, Read, Scan, Subject, sight_of};
+use citius_wire::{EntryKind, FileInfo, Freshness, Operation, Outcome, Status};
 use std::time::Instant;
 
 impl ClientInner {
-    fn usual_freshness(&self) -> Freshness {
+    pub(crate) fn usual_freshness(&self) -> Freshness {
         Freshness::of(&self.dialer.login)
-    }
-
-    /// Whether earlier reads are checked before a change. A client that stands in for the store adds no condition that its
-    /// program has not sent, and a job has its own.
-    pub(crate) fn guards_updates(&self) -> bool {
-        self.usual_freshness().trusts_missing && self.config.fresh_since.is_none()
-    }
-
-    /// The calling process, as the board of reads knows it. A POSIX mount cannot see into every PID namespace.
-    fn reader(&self) -> Option<Reader> {
-        let is_mount = self.config.is_posix_mount();
-        let (process, user) = match Asker::current() {
-            Asker::Process { id, user, .. } if is_mount => (id, user),
-            _ if is_mount => return None,
-            _ => (std::process::id(), rustix::process::geteuid().as_raw()),
-        };
-        (process != 0).then_some(Reader { cluster: self.masters.cluster()?, user, process, is_mount })
-    }
-
-    /// Records an answer to the calling process that may be outdated.
-    pub(crate) fn note_earlier_read(&self, path: &str, read: Read) {
-        self.earlier_reads.lock().note(path, read);
-        if let Some(reader) = self.reader() {
-            self.read_board.lock().post(reader, path, read);
-        }
-    }
-
-    /// The check of the last read on which a change of `path` may rest, through either kind of interface.
-    pub(crate) fn check_of(&self, path: &str, loss: Loss, write_type: WriteType) -> Option<EarlierRead> {
-        let reader = self.reader().filter(|_| self.guards_updates());
-        let elsewhere = reader.and_then(|reader| self.read_board.lock().find(reader.other_kind(), path));
-        let mut reads = self.earlier_reads.lock();
-        elsewhere.into_iter().for_each(|read| reads.adopt(path, read));
-        reads.check_of(path, loss, write_type)
-    }
-
-    pub(crate) fn forget_earlier_read(&self, path: &str) {
-        self.earlier_reads.lock().forget(path);
-        for reader in self.reader().into_iter().flat_map(|reader| [reader, reader.other_kind()]) {
-            self.read_board.lock().remove(reader, path);
-        }
     }
 
     /// Changes the scan of the calling process. The S3 endpoint has none, because it cannot tell programs apart.

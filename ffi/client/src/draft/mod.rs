@@ -371,19 +371,14 @@ impl Draft {
     }
 
     /// A POSIX mount checks earlier reads itself, when the process opens or empties the file.
-    async fn check_earlier_read(&self, empties: bool) -> Result<(), Error> {
-        let loss = match (self.owner, self.file.version()) {
-            (Owner::Program, Some(_)) if empties => Loss::REPLACED,
-            (Owner::Program, Some(version)) if !self.is_dirty() => Loss::Edited(version.key),
-            _ => return Ok(()),
-        };
+    async fn check_earlier_read(&self, loss_of: fn(FileKey) -> Loss) -> Result<(), Error> {
+        let loss = self.file.version().filter(|_| matches!(self.owner, Owner::Program)).map(|it| loss_of(it.key));
+        let Some(loss) = loss.filter(|&loss| loss == Loss::REPLACED || !self.is_dirty()) else { return Ok(()) };
         self.file.client.check_earlier_read(&self.file.path, loss, self.options.write_type).await
     }
 
     async fn write_bytes(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<(), Error> {
-        if offset.is_some() {
-            self.check_earlier_read(false).await?;
-        }
+        self.check_earlier_read(if offset.is_some() { Loss::Edited } else { |_| Loss::Appended }).await?;
         let count = bytes.len() as u64;
         let progress = Progress { streamed: self.streamed(), spooled_bytes: self.spool.bytes() };
         let route = self.state.write(offset, count, progress).map_err(|refusal| self.explain(refusal))?;
@@ -421,7 +416,7 @@ impl Draft {
     }
 
     async fn resize(&mut self, length: u64) -> Result<(), Error> {
-        self.check_earlier_read(length == 0).await?;
+        self.check_earlier_read(if length == 0 { |_| Loss::REPLACED } else { Loss::Edited }).await?;
         match self.state.resize(length, self.streamed()).map_err(|refusal| self.explain(refusal))? {
             Resize::Nothing => return Ok(()),
             Resize::CutSpool => {}

@@ -31,6 +31,8 @@ pub enum Loss {
     },
     /// This version is changed in place. That is conditional on it, but the program may have read another.
     Edited(FileKey),
+    /// The file is appended to. That loses nothing, but afterwards nobody can tell that an earlier read was outdated.
+    Appended,
 }
 
 impl Loss {
@@ -70,9 +72,11 @@ impl Default for EarlierReads {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Read {
     /// `None` if the name was missing.
-    pub(super) version: Option<FileKey>,
+    pub(crate) version: Option<FileKey>,
     /// This time and the next are in milliseconds since 1970.
     pub(super) opened_ms: u64,
+    /// Whether the master has found it outdated. That holds whatever becomes of the file.
+    is_outdated: bool,
     refused_ms: Option<u64>,
     /// Whether a POSIX mount has opened the file for writing too. A lock may then have switched it to a newer version.
     is_for_edit: bool,
@@ -84,7 +88,14 @@ impl Read {
     }
 
     pub(super) fn at(version: Option<FileKey>, opened_ms: u64) -> Self {
-        Self { version, opened_ms, refused_ms: None, is_for_edit: false }
+        Self { version, opened_ms, is_outdated: false, refused_ms: None, is_for_edit: false }
+    }
+
+    /// The question for the master, or `None` if it has found this read outdated before.
+    pub(crate) fn check(self, path: &str, write_type: WriteType) -> Option<EarlierRead> {
+        let Self { version, opened_ms, .. } = self;
+        let (age_ms, asks_store) = (wall_ms().saturating_sub(opened_ms), write_type != WriteType::AsyncThrough);
+        (!self.is_outdated).then(|| EarlierRead { path: path.to_owned(), version, opened_ms, age_ms, asks_store })
     }
 
     /// Whether the change would lose an update if this answer was outdated.
@@ -111,9 +122,19 @@ impl EarlierReads {
         Self { records: LruCache::sparse(RECORDS_MAX), misses: LruCache::sparse(RECORDS_MAX), is_for_mount }
     }
 
-    pub(crate) fn note(&mut self, path: &str, read: Read) {
+    /// Returns whether the answer is news. The same content within a millisecond is not.
+    pub(crate) fn note(&mut self, path: &str, read: Read) -> bool {
         let count = if self.is_for_mount { 2 + usize::from(read.version.is_some()) } else { 1 };
-        keys_of(path).into_iter().take(count).for_each(|key| self.put(key, read));
+        let keys = keys_of(path);
+        let is_news = self.records.peek(&keys[0]) != Some(&read);
+        keys.into_iter().take(count).for_each(|key| self.put(key, read));
+        is_news
+    }
+
+    /// Whether the last content of `path` that the calling process, its group or any other has got was found outdated.
+    pub(crate) fn has_outdated(&self, path: &str) -> bool {
+        !self.records.is_empty()
+            && keys_of(path).iter().any(|key| self.records.peek(key).is_some_and(|read| read.is_outdated))
     }
 
     /// Takes over an answer that the calling process has got from the other kind of interface, unless it has a later one.
@@ -138,8 +159,8 @@ impl EarlierReads {
         self.misses.contains(&keys_of(path)[0])
     }
 
-    /// The check that a change of `path` needs, if any.
-    pub(crate) fn check_of(&mut self, path: &str, loss: Loss, write_type: WriteType) -> Option<EarlierRead> {
+    /// The answer on which a change of `path` may rest, if any.
+    pub(crate) fn basis_of(&mut self, path: &str, loss: Loss) -> Option<Read> {
         let ([own, group, shared], now_ms) = (keys_of(path), wall_ms());
         // The kernel looks no further than the first directory that is missing.
         let mut above = path.rmatch_indices('/').map(|(slash, _)| keys_of(&path[..slash])[0]);
@@ -147,27 +168,26 @@ impl EarlierReads {
             && !self.misses.contains(&own)
             && let Some(miss) = above.find_map(|key| self.misses.peek(&key).copied())
         {
-            self.misses.put(own, Read { refused_ms: None, ..miss });
+            self.misses.put(own, Read::at(None, miss.opened_ms));
         }
         let is_due = |read: &&Read| read.refused_ms.is_none_or(|refused_ms| now_ms < refused_ms + REFUSAL_MS);
         let matters = |read: &&Read| read.matters_for(loss);
         let read = self.records.peek(&own);
-        let Read { version, opened_ms, .. } = *match loss {
-            // In a POSIX mount, the refused open may be the program's only way to read again.
-            Loss::Edited(_) => read.filter(matters).filter(|read| !self.is_for_mount || is_due(read)),
-            _ => {
-                let others = [self.misses.peek(&own), self.records.peek(&group), self.misses.peek(&group)];
-                read.or(others.into_iter().chain([self.records.peek(&shared)]).flatten().filter(matters).find(is_due))
-            }
-        }?;
-        let (age_ms, asks_store) = (now_ms.saturating_sub(opened_ms), write_type != WriteType::AsyncThrough);
-        Some(EarlierRead { path: path.to_owned(), version, opened_ms, age_ms, asks_store })
+        if matches!(loss, Loss::Edited(_)) {
+            return read.filter(matters).copied();
+        }
+        let others = [self.misses.peek(&own), self.records.peek(&group), self.misses.peek(&group)];
+        read.or(others.into_iter().chain([self.records.peek(&shared)]).flatten().filter(matters).find(is_due)).copied()
     }
 
-    pub(crate) fn note_refusal(&mut self, path: &str) {
+    /// Records that the basis of a change was outdated.
+    pub(crate) fn note_outdated(&mut self, path: &str, basis: Read, loss: Loss) {
         for key in keys_of(path) {
             let read = self.records.peek_mut(&key).or(self.misses.peek_mut(&key));
-            read.map(|read| read.refused_ms.get_or_insert_with(wall_ms));
+            if let Some(read) = read.filter(|read| read.version == basis.version) {
+                read.is_outdated = true;
+                read.refused_ms = read.refused_ms.or((loss != Loss::Appended).then(wall_ms));
+            }
         }
     }
 
@@ -195,7 +215,7 @@ mod tests {
     }
 
     fn checked(reads: &mut EarlierReads, process: u32, loss: Loss) -> Option<Option<FileKey>> {
-        as_process(process, || reads.check_of("/f", loss, WriteType::CacheThrough)).map(|check| check.version)
+        as_process(process, || reads.basis_of("/f", loss)).map(|read| read.version)
     }
 
     #[test]
@@ -207,6 +227,7 @@ mod tests {
         assert_eq!(versions, [Some(OLD), Some(NEW), Some(NEW)]);
         reads.records.iter_mut().for_each(|(_, read)| read.refused_ms = Some(wall_ms() - REFUSAL_MS));
         assert_eq!([1, 3].map(|process| checked(&mut reads, process, Loss::REPLACED)), [Some(Some(OLD)), None]);
+        assert_eq!(checked(&mut reads, 1, Loss::Edited(NEW)), Some(Some(OLD)));
     }
 
     #[test]
@@ -238,16 +259,16 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_refuses_an_edit_for_a_while_and_a_library_for_good() {
-        let checks = [true, false].map(|is_for_mount| {
-            let mut reads = EarlierReads::new(is_for_mount);
-            as_process(1, || reads.note("/f", Read::now(Some(OLD), false)));
-            [0, REFUSAL_MS].map(|age_ms| {
-                reads.records.iter_mut().for_each(|(_, read)| read.refused_ms = Some(wall_ms() - age_ms));
-                checked(&mut reads, 1, Loss::Edited(NEW)).is_some()
-            })
+    fn a_read_stays_outdated_until_the_next_one_and_an_append_begins_no_refusal() {
+        let (mut reads, old) = (EarlierReads::new(true), Read::now(Some(OLD), false));
+        as_process(1, || {
+            reads.note("/f", old);
+            reads.note_outdated("/f", old, Loss::Appended);
+            let basis = reads.basis_of("/f", Loss::REPLACED).unwrap();
+            assert_eq!((basis.check("/f", WriteType::Through), basis.refused_ms), (None, None));
+            reads.note("/f", Read::now(Some(NEW), false));
+            assert!(reads.basis_of("/f", Loss::REPLACED).unwrap().check("/f", WriteType::Through).is_some());
         });
-        assert_eq!(checks, [[true, false], [true, true]]);
     }
 
     #[test]
@@ -276,8 +297,7 @@ mod tests {
     fn in_a_mount_a_missing_directory_stands_for_the_files_in_it() {
         let mut reads = EarlierReads::new(true);
         as_process(1, || reads.note("/d", Read::now(None, false)));
-        let mut check =
-            |process, path| as_process(process, || reads.check_of(path, Loss::REPLACED, WriteType::Through));
+        let mut check = |process, path| as_process(process, || reads.basis_of(path, Loss::REPLACED));
         assert_eq!(
             [check(1, "/d/e/f"), check(1, "/dd/f"), check(2, "/d/e/f")].map(|it| it.is_some()),
             [true, false, false]
@@ -289,7 +309,9 @@ mod tests {
         let mut reads = EarlierReads::new(false);
         as_process(1, || {
             reads.note("/f", Read::now(Some(OLD), false));
-            (0..=RECORDS_MAX.get()).for_each(|index| reads.note(&index.to_string(), Read::now(None, false)));
+            for index in 0..=RECORDS_MAX.get() {
+                reads.note(&index.to_string(), Read::now(None, false));
+            }
         });
         assert_eq!(checked(&mut reads, 1, Loss::Removed), Some(Some(OLD)));
     }

@@ -1,7 +1,7 @@
 //! Reads metadata through the cache: the answers to stats and opens, and listings (`pages`). No link is followed here,
 //! because that takes a read.
 //!
-//! Cost: a hit takes no system call. A miss takes one round trip, which carries the lease request and then the read. A
+//! Cost: a hit sends no request. A miss takes one round trip, which carries the lease request and then the read. A
 //! listing takes one more. A directory of 1,000 files whose listing the master has takes about 12 for all its files.
 //! While there are hits, the session polls the master about three times a second.
 

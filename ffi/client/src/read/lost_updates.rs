@@ -1,21 +1,83 @@
 //! Keeps an outdated read from ending in a lost update. Before a file that was read is replaced, edited, removed or renamed,
 //! the master checks that read. Editors and `cp -f` take the old file away before they write the new one.
 
-use crate::client::AsyncClient;
+use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
-use crate::freshness::{Loss, Read};
+use crate::freshness::{Asker, Loss, Read, Reader};
 use crate::paths::parse_path;
 use crate::read::file::AsyncFile;
 use citius_rpc::boxed;
 use citius_wire::{Operation, Persistence, Status, WriteType};
+
+impl ClientInner {
+    /// Whether earlier reads are checked before a change. A client that stands in for the store adds no condition that its
+    /// program has not sent, and a job has its own.
+    pub(crate) fn guards_updates(&self) -> bool {
+        self.usual_freshness().trusts_missing && self.config.fresh_since.is_none()
+    }
+
+    /// The calling process, as the board of reads knows it. A POSIX mount cannot see into every PID namespace.
+    fn reader(&self) -> Option<Reader> {
+        let is_mount = self.config.is_posix_mount();
+        let (process, user) = match Asker::current() {
+            Asker::Process { id, user, .. } if is_mount => (id, user),
+            _ if is_mount => return None,
+            _ => (std::process::id(), rustix::process::geteuid().as_raw()),
+        };
+        (process != 0).then_some(Reader { cluster: self.masters.cluster()?, user, process, is_mount })
+    }
+
+    /// Records an answer to the calling process that may be outdated.
+    pub(crate) fn note_earlier_read(&self, path: &str, read: Read) {
+        let is_news = self.earlier_reads.lock().note(path, read);
+        if is_news && let Some(reader) = self.reader() {
+            self.read_board.lock().post(reader, path, read);
+        }
+    }
+
+    /// The last read on which a change of `path` may rest, through either kind of interface.
+    fn basis_of(&self, path: &str, loss: Loss) -> Option<Read> {
+        let reader = self.reader().filter(|_| self.guards_updates());
+        let elsewhere = reader.and_then(|reader| self.read_board.lock().find(reader.other_kind(), path));
+        let mut reads = self.earlier_reads.lock();
+        elsewhere.into_iter().for_each(|read| reads.adopt(path, read));
+        reads.basis_of(path, loss)
+    }
+
+    pub(crate) fn forget_earlier_read(&self, path: &str) {
+        self.earlier_reads.lock().forget(path);
+        for reader in self.reader().into_iter().flat_map(|reader| [reader, reader.other_kind()]) {
+            self.read_board.lock().remove(reader, path);
+        }
+    }
+
+    /// Whether a read was outdated in a way that matters for the change.
+    async fn was_outdated(&self, path: &str, read: Read, loss: Loss, write_type: WriteType) -> Result<bool, Error> {
+        let Some(check) = read.check(path, write_type) else { return Ok(true) };
+        let is_final = check.asks_store;
+        match self.execute(Operation::CheckRead(Box::new(check)), self.deadline()).await {
+            Ok(_) if is_final => self.forget_earlier_read(path),
+            // The master's cache may learn better, from the upload of this change.
+            Ok(_) => {}
+            Err(error) if error.status() == Status::Conflict => return Ok(true),
+            // The file had been deleted, which only a replacement would undo.
+            Err(error) if error.status() == Status::VersionChanged => return Ok(matches!(loss, Loss::Replaced { .. })),
+            Err(error) => return Err(error),
+        }
+        Ok(false)
+    }
+}
 
 impl AsyncFile {
     /// Records that a program gets the content of this file, for [`AsyncClient::check_earlier_read`]. Only a POSIX mount
     /// has to call this, because it also opens files for other purposes.
     pub fn note_read(&self, is_for_edit: bool) {
         let (client, version) = (&self.0.client, self.0.current());
-        if version.may_be_outdated && version.info.persistence == Persistence::Persisted && client.guards_updates() {
-            client.note_earlier_read(version.path.as_str(), Read::now(Some(version.key()), is_for_edit));
+        let path = version.path.as_str();
+        let may_be_outdated = version.may_be_outdated && version.info.persistence == Persistence::Persisted;
+        // Any read takes the place of one that was found outdated.
+        if may_be_outdated && client.guards_updates() || client.earlier_reads.lock().has_outdated(path) {
+            client.note_earlier_read(path, Read::now(Some(version.key()), is_for_edit));
         }
     }
 
@@ -29,26 +91,30 @@ impl AsyncFile {
 }
 
 impl AsyncClient {
-    /// Call this before a file is replaced, edited, removed or renamed, so that an outdated read does not end in a lost update. The
-    /// calls of this client that do so check by themselves. With `async-through`, only the master's cache is asked: the
-    /// change then has the cached version as its condition.
+    /// Call this before a file is changed, so that an outdated read does not end in a lost update. The calls of this client
+    /// check by themselves. With `async-through`, only the master's cache is asked: the change then has the cached version as
+    /// its condition.
     ///
     /// # Errors
     /// `Conflict` if another program had changed the file in its under-store before the calling process last read it, or
-    /// was told that it is missing.
+    /// was told that it is missing. An append is not refused.
     #[boxed]
     pub async fn check_earlier_read(&self, path: &str, loss: Loss, write_type: WriteType) -> Result<(), Error> {
         let (client, path) = (&self.0, parse_path(path)?);
-        let Some(check) = client.check_of(path.as_str(), loss, write_type) else { return Ok(()) };
-        let checked = client.execute(Operation::CheckRead(Box::new(check)), client.deadline()).await;
-        match checked.as_ref().map_err(Error::status) {
-            Ok(_) => client.forget_earlier_read(path.as_str()),
-            Err(Status::Conflict) => {
-                client.earlier_reads.lock().note_refusal(path.as_str());
-                client.metadata.lock().forget(&path);
-            }
-            Err(_) => {}
+        let Some(read) = client.basis_of(path.as_str(), loss) else { return Ok(()) };
+        if !client.was_outdated(path.as_str(), read, loss, write_type).await.map_err(|error| error.with_path(&path))? {
+            return Ok(());
         }
-        checked.map(drop).map_err(|error| error.with_path(&path))
+        client.earlier_reads.lock().note_outdated(path.as_str(), read, loss);
+        client.metadata.lock().forget(&path);
+        if loss == Loss::Appended {
+            return Ok(());
+        }
+        let seen = if read.version.is_some() { "read from the cache" } else { "reported missing" };
+        let message = format!(
+            "{path} was {seen} after another program had changed it in the under-store: read it again before you replace \
+             or remove it"
+        );
+        Err(Error::new(Status::Conflict, message).with_path(&path))
     }
 }

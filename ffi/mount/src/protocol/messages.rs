@@ -12,6 +12,7 @@ use citius_client::View;
 use core::time::Duration;
 use memmap2::{MmapMut, MmapOptions};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::FileType;
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
@@ -153,13 +154,19 @@ impl Timeouts {
         timeout.saturating_sub(entry.age).max(entry.leased_for)
     }
 
-    /// Without the name, each process that uses the path asks the mount, and gets an answer that is fresh enough for it.
+    /// Of a scan's old answer, the kernel does not keep the name of a file, or the attributes of a directory, whose name each
+    /// path below needs. So each process that looks at either asks the mount, and gets an answer that is fresh enough for it.
+    fn rest_for_all(timeout: Duration, entry: &Entry, is_kept: bool) -> Duration {
+        entry.age_for_others.filter(|_| !is_kept).map_or(Self::rest(timeout, entry), |age| timeout.saturating_sub(age))
+    }
+
     fn of_name(self, entry: &Entry) -> Duration {
-        entry.age_for_others.map_or(Self::rest(self.names, entry), |age| self.names.saturating_sub(age))
+        Self::rest_for_all(self.names, entry, entry.metadata.kind() == FileType::Directory)
     }
 
     fn of_attributes(self, entry: &Entry) -> Duration {
-        if entry.is_cacheable { Self::rest(self.attributes, entry) } else { Duration::ZERO }
+        let timeout = Self::rest_for_all(self.attributes, entry, entry.metadata.kind() != FileType::Directory);
+        if entry.is_cacheable { timeout } else { Duration::ZERO }
     }
 }
 

@@ -165,10 +165,9 @@ impl Sighting {
         Self { asked_at, age: Age::default() }
     }
 
-    /// Gives an entry the age of this answer. The kernel needs a directory for each path below it, so it keeps those of a scan.
+    /// Gives an entry the age of this answer.
     pub(crate) fn date(self, entry: Entry) -> Entry {
-        let age_for_others = self.age.of_scan().filter(|_| entry.metadata.kind() != FileType::Directory);
-        Entry { age: self.age.spent(), age_for_others, ..entry }
+        Entry { age: self.age.spent(), age_for_others: self.age.of_scan(), ..entry }
     }
 }
 
@@ -193,6 +192,6 @@ pub struct Entry {
     pub leased_for: Duration,
     /// How much of the attribute timeout has passed since the under-store had this metadata.
     pub age: Duration,
-    /// The true age of a file's metadata, if that is fresh enough only for the scan that has asked.
+    /// The true age of the metadata, if that is fresh enough only for the scan that has asked.
     pub age_for_others: Option<Duration>,
 }

@@ -58,8 +58,9 @@ impl Vfs {
                 self.authorize_write(&path).await?;
             }
         }
-        if !flags.truncates
-            && !flags.is_appender()
+        if let Some(path) = self.last_path(id).filter(|_| flags.is_appender()) {
+            self.check_loss(&path, Loss::Appended).await?;
+        } else if !flags.truncates
             && let Some(published) = file.opened()?.published().await?
         {
             if let Some(path) = self.last_path(id).filter(|_| flags.can_write) {

@@ -96,6 +96,16 @@ impl Grains {
     }
 }
 
+/// The credit that the read of a small file brings. One that has waited has fetched the file itself.
+pub(super) fn earned_bytes(file_bytes: u64, has_waited: bool) -> i64 {
+    ((FETCHED_PER_READ - u64::from(has_waited)) * bytes_in_grains(file_bytes)).cast_signed()
+}
+
+/// The credit of a client or a tree with this balance.
+pub(super) fn credit_of(balance_bytes: i64) -> u64 {
+    ALLOWANCE_BYTES.saturating_add_signed(balance_bytes)
+}
+
 pub(super) fn bytes_in_grains(bytes: u64) -> u64 {
     whole_grains(&(0..bytes)).end
 }

@@ -19,7 +19,7 @@ use super::method::BlockRead;
 use core::ops::Range;
 use core::sync::atomic::{AtomicI64, Ordering::Relaxed};
 pub(crate) use credit::whole_grains;
-use credit::{ALLOWANCE_BYTES, FETCHED_PER_READ, bytes_in_grains};
+use credit::{ALLOWANCE_BYTES, credit_of, earned_bytes};
 use parking_lot::Mutex;
 use shares::Shares;
 use std::time::Instant;
@@ -78,9 +78,9 @@ impl Planner {
             return Vec::new();
         }
         let read = FileRead { has_waited: read.has_waited || stream.waits > 0, ..read };
-        // A file that is read at once has not earned in `plan`. Without a wait, the read itself has fetched nothing.
-        let factor = if stream.credit.read_bytes() == 0 { FETCHED_PER_READ - 1 } else { 0 };
-        self.add_credit(((factor + u64::from(!read.has_waited)) * bytes_in_grains(span.end)).cast_signed());
+        // `plan` has booked a file that is read in pieces, as if each piece had to be fetched.
+        let booked_bytes = if stream.credit.read_bytes() == 0 { 0 } else { earned_bytes(span.end, true) };
+        self.add_credit(earned_bytes(span.end, read.has_waited) - booked_bytes);
         let (tasks, spent_bytes) = self.trees.lock().plan(&read, self.credit_bytes());
         self.add_credit(-spent_bytes.cast_signed());
         tasks
@@ -106,7 +106,7 @@ impl Planner {
     }
 
     fn credit_bytes(&self) -> u64 {
-        ALLOWANCE_BYTES.saturating_add_signed(self.balance_bytes.load(Relaxed))
+        credit_of(self.balance_bytes.load(Relaxed))
     }
 
     /// Whole blocks for reads all over a file may cost more than there is. Other files do not pay for that.

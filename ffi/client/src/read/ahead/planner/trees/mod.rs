@@ -14,7 +14,7 @@
 //!
 //! Only reads start a fetch, so fetching stops when the reader stops.
 
-use super::credit::{ALLOWANCE_BYTES, FETCHED_PER_READ, bytes_in_grains};
+use super::credit::{bytes_in_grains, credit_of, earned_bytes};
 use super::stream::{Conditions, Outlook, Stream, WAIT_BYTES};
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, LoadReason};
 use core::ops::Range;
@@ -251,9 +251,8 @@ impl Trees {
 impl Tree {
     /// Records the first read of a file.
     fn plan(&mut self, name: &str, slot: Option<usize>, read: &FileRead<'_>, limit: &mut Limit) -> Vec<FileTask> {
-        let earned_bytes = (FETCHED_PER_READ - u64::from(read.has_waited)) * bytes_in_grains(read.file_bytes);
         (self.is_in_use, self.reads) = (true, self.reads + 1);
-        self.balance_bytes += earned_bytes.cast_signed();
+        self.balance_bytes += earned_bytes(read.file_bytes, read.has_waited);
         let is_walking = self.first_not_entered(name).is_some();
         if is_walking && self.entered.len() < ENTERED_MAX {
             self.entered.extend(directories(name).map(str::to_owned));
@@ -318,7 +317,7 @@ impl Tree {
     /// Pays for files, if the limit and this tree's own credit allow all of them.
     fn request(&mut self, slots: &[usize], limit: &mut Limit) -> Option<Vec<String>> {
         let bytes: u64 = slots.iter().map(|slot| bytes_in_grains(self.slots.files[*slot].bytes)).sum();
-        ALLOWANCE_BYTES.saturating_add_signed(self.balance_bytes).checked_sub(bytes)?;
+        credit_of(self.balance_bytes).checked_sub(bytes)?;
         *limit = Limit { files: limit.files.checked_sub(slots.len())?, bytes: limit.bytes.checked_sub(bytes)? };
         self.balance_bytes -= bytes.cast_signed();
         slots.iter().for_each(|slot| self.slots.files[*slot].state = State::Requested);

@@ -1,4 +1,5 @@
 use super::super::Planner;
+use super::super::credit::ALLOWANCE_BYTES;
 use super::*;
 
 const BYTES: u64 = 4 << 15;
