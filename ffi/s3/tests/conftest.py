@@ -169,10 +169,10 @@ def alone(tmp_path):
     """Runs a `citius local` with flags of its own, always in the same home, and kills it at the end of the block."""
 
     @contextlib.contextmanager
-    def start(*flags):
+    def start(*flags, mib=256):
         (tmp_path / "folder").mkdir(exist_ok=True)
         (tmp_path / "home/endpoint").unlink(missing_ok=True)
-        with servers.citius_local(tmp_path, 256, *WORKER_FLAGS, f"--mount=/folder={tmp_path}/folder", *flags) as citius:
+        with servers.citius_local(tmp_path, mib, *WORKER_FLAGS, f"--mount=/folder={tmp_path}/folder", *flags) as citius:
             yield citius, Place(citius.json("s3", "env"), "folder", "")
 
     return start

@@ -80,7 +80,19 @@ def test_a_part_costs_one_request_and_may_have_several_blocks(far, direct) -> No
     assert far.requests.value == requests + 1
     complete(far.there, upload, parts)
     assert far.sent.value < len(content + large) + MIB
-    assert direct.get("f") == far.here.get("f") == content + large and far.fetches.value == 0
+    assert direct.get("f") == far.here.get("f") == content + large
+
+
+def test_an_object_with_a_part_of_several_blocks_stays_cached(alone, remote, direct) -> None:
+    """The cluster is new, because a cache that other tests have filled keeps only a tenth for new blocks."""
+    fetches, contents = multiprocessing.Value("q"), [os.urandom(PART), os.urandom(70 * MIB)]
+    with servers.delayed(remote, 0.002, fetches=fetches) as proxy, alone(mib=512) as (citius, folder):
+        citius.mount("/far", proxy, hedge="off")
+        place = Place(folder.variables, "far", direct.prefix)
+        upload = begin_upload(place, "f")
+        complete(place, upload, [part(place, upload, index + 1, content) for index, content in enumerate(contents)])
+        assert place.get("f") == b"".join(contents)
+    assert fetches.value == 0
 
 
 def test_parts_are_taken_while_the_store_hangs_and_are_sent_once(far, direct) -> None:

@@ -39,7 +39,9 @@ impl Reader {
 
     /// The offset and the tag of the slot for a path. The hash is the same in every build.
     fn slot_of(self, path: &str) -> (u64, [u8; 8]) {
-        let reader = [&self.cluster.0[..], &self.process.to_le_bytes(), &[self.is_mount.into()]].concat();
+        let mut reader = [self.is_mount.into(); 21];
+        reader[..16].copy_from_slice(&self.cluster.0);
+        reader[16..20].copy_from_slice(&self.process.to_le_bytes());
         let hash = u128::from_le_bytes(FileKey::of_version(MountId(0), path, &reader).0);
         ((hash >> 64) as u64 % SLOTS * size_of::<Slot>() as u64, (hash as u64).to_le_bytes())
     }
@@ -49,19 +51,25 @@ impl Reader {
 pub(crate) struct ReadBoard {
     directory: PathBuf,
     file: Option<File>,
+    /// The user and the second, since 1970, for which `file` was last verified. So most posts take one system call.
+    verified: Option<(u32, u64)>,
 }
 
 impl Default for ReadBoard {
     fn default() -> Self {
-        Self { directory: "/dev/shm".into(), file: None }
+        Self { directory: "/dev/shm".into(), file: None, verified: None }
     }
 }
 
 impl ReadBoard {
     pub(crate) fn post(&mut self, reader: Reader, path: &str, read: Read) {
         let (offset, tag) = reader.slot_of(path);
-        let slot = [&tag[..], &read.opened_ms.to_le_bytes(), &read.version.unwrap_or(MISSING).0].concat();
-        drop(self.file_of(reader.user).map(|file| file.write_at(&slot, offset)));
+        let mut slot: Slot = [tag, read.opened_ms.to_le_bytes(), [0; 8], [0; 8]];
+        slot[2..].as_flattened_mut().copy_from_slice(&read.version.unwrap_or(MISSING).0);
+        let now = Some((reader.user, read.opened_ms / 1_000));
+        let file = if self.verified == now { self.file.as_ref() } else { self.file_of(reader.user) };
+        drop(file.map(|file| file.write_at(slot.as_flattened(), offset)));
+        self.verified = now;
     }
 
     pub(crate) fn find(&mut self, reader: Reader, path: &str) -> Option<Read> {
@@ -82,7 +90,7 @@ impl ReadBoard {
         let is_board =
             |file: &File| file.metadata().is_ok_and(|it| it.is_file() && it.uid() == user && it.nlink() == 1);
         if !self.file.as_ref().is_some_and(is_board) {
-            self.file = self.open(user).ok().filter(is_board);
+            (self.file, self.verified) = (self.open(user).ok().filter(is_board), None);
         }
         self.file.as_ref()
     }
@@ -117,7 +125,7 @@ mod tests {
     }
 
     fn boards(directory: &tempfile::TempDir) -> [ReadBoard; 2] {
-        [(); 2].map(|()| ReadBoard { directory: directory.path().into(), file: None })
+        [(); 2].map(|()| ReadBoard { directory: directory.path().into(), ..ReadBoard::default() })
     }
 
     #[test]
@@ -138,18 +146,20 @@ mod tests {
     #[test]
     fn a_deleted_board_is_made_again_and_a_link_in_its_place_is_not_followed() {
         let directory = tempfile::tempdir().unwrap();
-        let ([mut one, mut other], reader, read) = (boards(&directory), library(), Read::at(None, 20));
+        let ([mut one, mut other], reader) = (boards(&directory), library());
+        let mut reads = (1..).map(|second| Read::at(None, second * 1_000));
         let [board, target] =
             [&format!("citius-reads-{}", reader.user), "target"].map(|name| directory.path().join(name));
-        one.post(reader, "/f", read);
+        one.post(reader, "/f", reads.next().unwrap());
         std::fs::remove_file(&board).unwrap();
+        let read = reads.next().unwrap();
         one.post(reader, "/g", read);
         assert_eq!(["/f", "/g"].map(|path| other.find(reader, path)), [None, Some(read)]);
         std::fs::write(&target, b"").unwrap();
         for link in [std::os::unix::fs::symlink::<&PathBuf, &PathBuf>, std::fs::hard_link] {
             std::fs::remove_file(&board).unwrap();
             link(&target, &board).unwrap();
-            one.post(reader, "/f", read);
+            one.post(reader, "/f", reads.next().unwrap());
             assert_eq!(std::fs::read(&target).unwrap(), b"");
         }
     }

@@ -14,9 +14,10 @@ use crate::stats::add;
 use citius_rpc::Deadline;
 use citius_wire::{Claims, FileInfo, FileKey, NamespacePath, Origin, ReadType, etag_of_token};
 use core::fmt;
-use core::sync::atomic::Ordering;
+use core::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// A file open for reading, for async code.
 ///
@@ -25,7 +26,6 @@ use std::sync::Arc;
 /// A handle reads one version of the file. If the file is replaced, the handle switches to the new version only if it
 /// has not returned any data, length or metadata yet. Otherwise reads return bytes that are still cached, or fail with
 /// `VersionChanged`; open the path again to read the new version.
-#[derive(Clone)]
 pub struct AsyncFile(pub(crate) Arc<FileState>);
 
 pub(crate) struct FileState {
@@ -34,6 +34,24 @@ pub(crate) struct FileState {
     /// This lock is held while the current version is replaced, or while the handle is pinned to it.
     version_lock: Mutex<()>,
     pub(crate) stream: Mutex<Stream>,
+    /// The clones of the handle. Tasks in the background hold this state too, but do not count.
+    handles: AtomicUsize,
+    closed: Notify,
+}
+
+impl Clone for AsyncFile {
+    fn clone(&self) -> Self {
+        self.0.handles.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl Drop for AsyncFile {
+    fn drop(&mut self) {
+        if self.0.handles.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.0.closed.notify_waiters();
+        }
+    }
 }
 
 impl AsyncClient {
@@ -68,8 +86,8 @@ impl AsyncFile {
     /// Creates a handle that initially reads the version `first`.
     pub(crate) fn from_version(client: &Arc<ClientInner>, first: Version) -> Self {
         let client = Arc::clone(client);
-        let (version_lock, stream) = Default::default();
-        Self(Arc::new(FileState { client, first, version_lock, stream }))
+        let (version_lock, stream, closed) = Default::default();
+        Self(Arc::new(FileState { client, first, version_lock, stream, handles: 1.into(), closed }))
     }
 
     /// Length of the file in bytes.
@@ -128,6 +146,14 @@ impl fmt::Debug for AsyncFile {
 }
 
 impl FileState {
+    /// Ends when the last clone of the handle is gone.
+    pub(crate) async fn until_closed(&self) {
+        let closed = self.closed.notified();
+        if self.handles.load(Ordering::SeqCst) > 0 {
+            closed.await;
+        }
+    }
+
     /// The newest version that this handle has opened. Nearly always the handle has opened only one.
     pub(crate) fn current(&self) -> &Version {
         let mut version = &self.first;

@@ -373,3 +373,25 @@ fn limits_the_handles_of_a_connection() {
     let detached = server.state.detached.load(std::sync::atomic::Ordering::Relaxed);
     assert!((2_200 - 2 * 1_024..2_200).contains(&detached), "{detached}");
 }
+
+#[test]
+fn closing_a_file_cancels_its_read_ahead() {
+    let server = Server::start(1, "elsewhere");
+    server.put("/f", pattern(8 * BLOCK as usize), BLOCK);
+    server.inject(Kind::ReadAhead, (0..1000).map(|_| InjectedFault::NoReply));
+    let client = connect(&server, Config { timeout: Duration::from_secs(600), ..config(Local::Never) });
+    let file = client.open("/f").unwrap();
+    for offset in (0..8).map(|piece| piece << 16) {
+        file.read_at(&mut vec![0; 1 << 16], offset).unwrap();
+    }
+    let comes_true = |condition: &dyn Fn() -> bool| {
+        (0..1000).any(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            condition()
+        })
+    };
+    let closed = || server.state.closed_connections.load(std::sync::atomic::Ordering::Relaxed);
+    assert!(comes_true(&|| server.requests(Kind::ReadAhead) > 0) && closed() == 0);
+    drop(file);
+    assert!(comes_true(&|| closed() > 0));
+}

@@ -20,9 +20,11 @@ use crate::read::file::{AsyncFile, FileState};
 use crate::read::version::Version;
 use crate::read::version::dispatch::{ShardRequest, Tracked, dispatch};
 use crate::read::version::requests::{load_at_owner, read_ahead};
+use citius_rpc::race;
 use citius_wire::{LoadReason, Persistence, ReadType};
 use core::ops::Range;
 use core::sync::atomic::Ordering;
+use futures::FutureExt;
 use method::BlockRead;
 use planner::{Conditions, Outlook, Plan, whole_grains};
 use std::sync::Arc;
@@ -35,7 +37,9 @@ impl AsyncFile {
     /// exists only in memory. Use it when the file format tells you what will be read next. Errors are reported only
     /// when the range is read.
     pub fn read_ahead(&self, range: Range<u64>) {
-        self.0.send_in_background(requests_for(self.0.current(), range), None);
+        // It is no guess, so it keeps the file open.
+        let handle = self.clone();
+        self.0.send_in_background(requests_for(self.0.current(), range), move |_| drop(handle));
     }
 }
 
@@ -51,13 +55,17 @@ impl FileState {
         let Plan { ranges, advance, mappable_until, wants_block, sequence_bytes } =
             self.client.planner.plan(&mut self.stream.lock(), read, outlook, &at, || self.client.config.runtime.now());
         if wants_block && !version.is_mapped(index) {
-            self.send_in_background(vec![load_at_owner(index, LoadReason::Speculative)], None);
+            self.send_in_background(vec![load_at_owner(index, LoadReason::Speculative)], |_| {});
         }
         if mappable_until > read.end {
             self.map_blocks(version, index + 1, mappable_until);
         }
         let requests = ranges.into_iter().flat_map(|range| requests_for(version, range)).collect();
-        self.send_in_background(requests, (!advance.is_empty()).then_some(advance));
+        self.send_in_background(requests, move |file| {
+            if !advance.is_empty() {
+                file.stream.lock().record_answer(&advance);
+            }
+        });
         sequence_bytes
     }
 
@@ -106,19 +114,19 @@ impl FileState {
         }
     }
 
-    /// Sends requests, which may be those for the `advance` of a window.
+    /// Sends requests, and cancels them when the file is closed. Workers then drop those that still wait for their turn.
     fn send_in_background<R: ShardRequest + 'static>(
         self: &Arc<Self>,
         requests: Vec<Tracked<R>>,
-        advance: Option<Range<u64>>,
+        answered: impl FnOnce(&Self) + Send + 'static,
     ) {
-        let answered = move |file: &Self| advance.iter().for_each(|range| file.stream.lock().record_answer(range));
         if requests.is_empty() {
             return answered(self);
         }
         let file = Arc::clone(self);
         drop(self.client.config.runtime.spawn(Box::pin(async move {
-            drop(dispatch(&file.client, file.current(), requests, file.client.deadline()).await);
+            let sent = dispatch(&file.client, file.current(), requests, file.client.deadline());
+            race(file.until_closed(), sent.map(drop)).await;
             answered(&file);
         })));
     }

@@ -98,6 +98,7 @@ pub(crate) struct State {
     /// The requests that the meters of interfaces have reported.
     pub(crate) reported_requests: AtomicU64,
     pub(crate) connections: AtomicU64,
+    pub(crate) closed_connections: AtomicU64,
 }
 
 pub(crate) struct Server {
@@ -309,6 +310,7 @@ fn serve(state: &State, worker: Option<WorkerId>, mut socket: Socket) {
     let mut session = Session { state, worker, shard, client, handles: HashMap::new(), is_unix };
     // Clients end a session by closing the connection.
     let _ = session.run(&mut socket);
+    state.closed_connections.fetch_add(1, Ordering::Relaxed);
 }
 
 impl Session<'_> {
