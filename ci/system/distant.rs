@@ -336,6 +336,15 @@ fn files_are_fetched_ahead_of_a_reader_once_and_the_unused_ones_are_shown() {
 }
 
 #[test]
+fn files_that_are_only_opened_ahead_save_no_request() {
+    let bucket = Distant::new("far-saved", (600, 1000), &[HOUR]);
+    let client = bucket.local.client();
+    (0..30).for_each(|at| read(&client, at * 123 % 600));
+    let saved = bucket.total("saved_requests");
+    assert!(client.stats().opens_ahead > 200 && saved < 100, "{saved} saved, {:?}", client.stats());
+}
+
+#[test]
 fn a_mount_can_turn_prefetching_off() {
     let bucket = Distant::new("far-off", (60, 1000), &[HOUR, "--option=prefetch=false"]);
     let client = bucket.local.client();

@@ -129,6 +129,8 @@ pub struct Tolerance {
     pub since: Since,
     /// How long an answer that is fetched now serves the sender's later requests.
     pub lifetime_ms: u64,
+    /// Whether no program has asked yet, so that a cached answer saves the store no request.
+    pub is_ahead: bool,
     pub(crate) trusts_missing: bool,
     pub(crate) is_scan: bool,
     /// Whether the request has chosen `since`, and not the mount.
@@ -158,6 +160,7 @@ impl Tolerance {
             now_ms,
             since,
             lifetime_ms,
+            is_ahead: false,
             trusts_missing: true,
             is_scan: false,
             has_own_limit: false,
@@ -197,6 +200,7 @@ impl Tolerance {
             now_ms,
             since,
             lifetime_ms,
+            is_ahead: false,
             trusts_missing: freshness.trusts_missing,
             is_scan,
             has_own_limit,

@@ -298,12 +298,13 @@ def test_an_append_after_an_outdated_read_keeps_both_lines(here, put, stored):
     assert (stored() / "log").read_bytes() == b"a\nother\nmine\n"
 
 
-@pytest.mark.parametrize("way", ["folder", "library"])
+@pytest.mark.parametrize("way", ["folder", "cache-through", "async-through"])
 def test_an_append_does_not_excuse_an_outdated_read(cluster, here, put, stored, directory, way):
     client = citius.connect()
 
     def opened(mode):
-        return open(here / "log", mode) if way == "folder" else client.open(f"{directory}/log", mode)
+        options = {} if mode == "rb" else {"write_type": way}
+        return open(here / "log", mode) if way == "folder" else client.open(f"{directory}/log", mode, **options)
 
     def read():
         with opened("rb") as log:
@@ -324,5 +325,6 @@ def test_an_append_does_not_excuse_an_outdated_read(cluster, here, put, stored, 
     write("ab", b"mine\n")
     with pytest.raises(OSError, check=lambda error: error.errno in (errno.EBUSY, errno.ESTALE)):
         write("wb", b"a\nmine\n")
+    cluster.run("persist", directory)
     assert (stored() / "log").read_bytes() == read() == b"a\nother\nmine\n"
     write("wb", b"")

@@ -1,7 +1,9 @@
 """Calls to the master and requests to the bucket for small files."""
 
 import os
+import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -135,3 +137,15 @@ def test_concurrent_creates_make_their_directory_once(distant):
     print(batch, existing, apart)
     # Each client may look for the directory by itself, with a HEAD and a listing.
     assert apart.requests <= 3 * len(clients) + 8, apart
+
+
+def test_a_program_reports_its_last_reads_when_it_exits(tmp_path):
+    with costs.lake(tmp_path) as lake:
+        lake.direct.client().put_object(Bucket=lake.direct.name, Key="file", Body=bytes(4 << 20))
+        script = "import citius; client = citius.connect(); client.read_files(['/lake/file'])"
+        variables = {**os.environ, "CITIUS_HOME": str(lake.cluster.home)}
+        subprocess.run([sys.executable, "-c", script], env=variables, check=True)
+        deadline = time.monotonic() + 20
+        while (totals := lake.cluster.json("cluster")["totals"])["fetched_bytes"] < 4 << 20 or totals["unused_bytes"]:
+            assert time.monotonic() < deadline, totals
+            time.sleep(0.2)

@@ -49,16 +49,19 @@ pub(crate) struct ReadTerms {
     links: Links,
     age_limit: AgeLimit,
     now_ms: u64,
+    opener: Opener,
 }
 
 impl ReadTerms {
     pub(crate) fn of(principal: &Principal, now_ms: u64) -> Self {
-        Self { links: Links::of(principal), age_limit: principal.age_limit, now_ms }
+        Self { links: Links::of(principal), age_limit: principal.age_limit, now_ms, opener: Opener::Program }
     }
 
     #[inline]
     pub(super) fn tolerance(self, interval: SyncInterval) -> Tolerance {
-        Tolerance::new(interval, self.age_limit, self.now_ms)
+        let mut tolerance = Tolerance::new(interval, self.age_limit, self.now_ms);
+        tolerance.is_ahead = self.opener == Opener::Prefetch;
+        tolerance
     }
 }
 
@@ -93,7 +96,12 @@ impl Reader {
             Some(ArchivedOperation::Within(freshness)) => Some(freshness.into()),
             _ => None,
         };
-        let asker = ReadTerms { links, age_limit: principal.age_limit.within(freshness, starts, now_ms), now_ms };
+        let asker = ReadTerms {
+            links,
+            age_limit: principal.age_limit.within(freshness, starts, now_ms),
+            now_ms,
+            opener: Opener::Program,
+        };
         let must_wait = |path: &str| {
             (self.leader.stores.has_folder_permissions() || self.leader.stores.has_remote())
                 && self.leader.state(|state| {
@@ -136,7 +144,7 @@ impl Reader {
                 }
                 // Only the general path writes lines of the audit log.
                 ArchivedOperation::Open { path, stale } if stale.is_none() && !self.leader.config.audits_opens => {
-                    open(path, &|| self.try_open(path, Opener::Program, asker))
+                    open(path, &|| self.try_open(path, asker))
                 }
                 ArchivedOperation::OpenIfCached(path) => open(path, &|| Some(self.open_if_cached(path, asker))),
                 ArchivedOperation::Within(_) => Some(Ok(Outcome::Done)),
@@ -349,8 +357,8 @@ impl Reader {
 
     /// Answers an `open` without waiting. Returns `None` while a rename has locked the path, or another change of it is
     /// in progress.
-    fn try_open(&self, path: &str, opener: Opener, asker: ReadTerms) -> Option<Result<Outcome, Failure>> {
-        let ReadTerms { links, now_ms, .. } = asker;
+    fn try_open(&self, path: &str, asker: ReadTerms) -> Option<Result<Outcome, Failure>> {
+        let ReadTerms { links, now_ms, opener, .. } = asker;
         let answer = || {
             let path = NamespacePath::parse(path)?;
             if !self.leader.closers(&path).is_empty() || !self.resolver.locks.is_readable(path.as_str()) {
@@ -380,7 +388,8 @@ impl Reader {
     }
 
     pub(crate) fn open_if_cached(&self, path: &str, asker: ReadTerms) -> Result<Outcome, Failure> {
-        let opened = if self.leader.config.audits_opens { None } else { self.try_open(path, Opener::Prefetch, asker) };
+        let asker = ReadTerms { opener: Opener::Prefetch, ..asker };
+        let opened = if self.leader.config.audits_opens { None } else { self.try_open(path, asker) };
         opened.unwrap_or(Ok(Outcome::Done))
     }
 

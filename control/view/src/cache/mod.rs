@@ -164,7 +164,7 @@ impl MetadataCache {
     /// The cached metadata of a path, if it is recent enough.
     pub fn fresh(&self, mount: MountId, path: &str, since: Since) -> Option<Found> {
         let (key, mut shard) = self.locate(mount, path);
-        shard.hit(&key, |entry| since.accepts(entry.requested_ms)).cloned()
+        shard.hit(&key, true, |entry| since.accepts(entry.requested_ms)).cloned()
     }
 
     /// Reads the cached metadata of a path, if a request may get it. `read` runs under the shard's lock.
@@ -174,7 +174,7 @@ impl MetadataCache {
             return None;
         }
         let (key, mut shard) = self.locate(mount, path);
-        shard.hit(&key, |entry| asker.accepts(&entry.found, entry.requested_ms)).map(read)
+        shard.hit(&key, !asker.is_ahead, |entry| asker.accepts(&entry.found, entry.requested_ms)).map(read)
     }
 
     /// The cached metadata of a file that never changes, however old. Such a file can still be deleted, so this returns
@@ -182,7 +182,7 @@ impl MetadataCache {
     pub(crate) fn immutable_file(&self, mount: MountId, path: &str) -> Option<Found> {
         let missing_ms = self.directories.lock().missing_since(mount, path);
         let (key, mut shard) = self.locate(mount, path);
-        shard.hit(&key, |entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms)).cloned()
+        shard.hit(&key, true, |entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms)).cloned()
     }
 
     /// Returns the newer of a path's entry and a listing that lacks the path, with the time of its request.
@@ -428,10 +428,10 @@ impl Shard {
 
     /// Returns an entry that is still valid, and counts the request that this saves.
     #[inline]
-    fn hit(&mut self, key: &BorrowedKey<'_>, is_valid: impl FnOnce(&Entry) -> bool) -> Option<&Found> {
+    fn hit(&mut self, key: &BorrowedKey<'_>, is_saving: bool, is_valid: impl FnOnce(&Entry) -> bool) -> Option<&Found> {
         let entry = self.entries.get(key as &dyn KeyParts).filter(|entry| !entry.is_doubted && is_valid(entry))?;
         self.hits += 1;
-        *self.saved_requests.entry(key.mount).or_default() += 1;
+        *self.saved_requests.entry(key.mount).or_default() += u64::from(is_saving);
         Some(&entry.found)
     }
 

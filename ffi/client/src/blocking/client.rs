@@ -6,6 +6,7 @@ use crate::client::AsyncClient;
 use crate::config::Config;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
+use crate::exit::ExitCheck;
 use crate::namespace::listing::AsyncListing;
 use crate::namespace::{MountChange, MountOptions};
 use crate::stats::ClientStats;
@@ -38,10 +39,17 @@ pub struct Client(AsyncClient);
 impl Client {
     /// As [`AsyncClient::connect`], blocking. It has the same errors.
     pub fn connect(endpoint: Endpoint, config: Config) -> Result<Self, Error> {
-        wait(AsyncClient::connect(endpoint, config))?.map(Self)
+        let client = wait(AsyncClient::connect(endpoint, config))??;
+        let session = std::sync::Arc::downgrade(&client.0.session);
+        let report = ExitCheck::new(move |_| {
+            drop(session.upgrade().map(|session| wait(session.report_now(None, LAST_REPORT_TIMEOUT))));
+            Ok(())
+        });
+        drop(client.0.session.at_exit.set(report));
+        Ok(Self(client))
     }
 
-    /// As [`AsyncClient::report_now`], blocking, for a process that is about to end.
+    /// As [`AsyncClient::report_now`], blocking. A process that exits normally does this by itself.
     pub fn report_last_calls(&self) {
         drop(wait(self.0.report_now(None, LAST_REPORT_TIMEOUT)));
     }

@@ -9,6 +9,7 @@ use super::fallback::Fallback;
 use crate::activity::meter::TrafficMeter;
 use crate::activity::{REPORT_INTERVAL, Reporter};
 use crate::error::Error;
+use crate::exit::ExitCheck;
 use crate::metadata::MetadataCache;
 use citius_rpc::{Backoff, Deadline, Masters, Runtime, race};
 use citius_wire::{
@@ -17,7 +18,7 @@ use citius_wire::{
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -44,6 +45,8 @@ pub(crate) struct Session {
     table: Mutex<Table>,
     woken: Notify,
     answered: Notify,
+    /// Sends the last report if the process exits first.
+    pub(crate) at_exit: OnceLock<ExitCheck>,
 }
 
 #[derive(Default)]
@@ -91,8 +94,8 @@ impl Session {
         metadata: Arc<Mutex<MetadataCache>>,
         runtime: &'static dyn Runtime,
     ) -> Arc<Self> {
-        let (woken, answered) = Default::default();
-        Arc::new(Self { masters, fallback, metadata, runtime, table: Mutex::default(), woken, answered })
+        let (woken, answered, at_exit) = Default::default();
+        Arc::new(Self { masters, fallback, metadata, runtime, table: Mutex::default(), woken, answered, at_exit })
     }
 
     /// Starts to renew a claim that the master has just granted for `timeout`.

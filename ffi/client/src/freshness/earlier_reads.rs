@@ -6,7 +6,7 @@
 //! by any process. A change is held to the narrowest of these.
 
 use super::{Asker, hash_of, wall_ms};
-use citius_wire::{EarlierRead, FileKey, WriteType};
+use citius_wire::{EarlierRead, FileKey};
 use core::num::NonZeroUsize;
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -92,9 +92,9 @@ impl Read {
     }
 
     /// The question for the master, or `None` if it has found this read outdated before.
-    pub(crate) fn check(self, path: &str, write_type: WriteType) -> Option<EarlierRead> {
+    pub(crate) fn check(self, path: &str, asks_store: bool) -> Option<EarlierRead> {
         let Self { version, opened_ms, .. } = self;
-        let (age_ms, asks_store) = (wall_ms().saturating_sub(opened_ms), write_type != WriteType::AsyncThrough);
+        let age_ms = wall_ms().saturating_sub(opened_ms);
         (!self.is_outdated).then(|| EarlierRead { path: path.to_owned(), version, opened_ms, age_ms, asks_store })
     }
 
@@ -265,9 +265,9 @@ mod tests {
             reads.note("/f", old);
             reads.note_outdated("/f", old, Loss::Appended);
             let basis = reads.basis_of("/f", Loss::REPLACED).unwrap();
-            assert_eq!((basis.check("/f", WriteType::Through), basis.refused_ms), (None, None));
+            assert_eq!((basis.check("/f", true), basis.refused_ms), (None, None));
             reads.note("/f", Read::now(Some(NEW), false));
-            assert!(reads.basis_of("/f", Loss::REPLACED).unwrap().check("/f", WriteType::Through).is_some());
+            assert!(reads.basis_of("/f", Loss::REPLACED).unwrap().check("/f", true).is_some());
         });
     }
 

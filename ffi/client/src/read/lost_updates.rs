@@ -8,6 +8,9 @@ use crate::paths::parse_path;
 use crate::read::file::AsyncFile;
 use citius_rpc::boxed;
 use citius_wire::{Operation, Persistence, Status, WriteType};
+use core::time::Duration;
+
+const APPEND_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClientInner {
     /// Whether earlier reads are checked before a change. A client that stands in for the store adds no condition that its
@@ -53,15 +56,19 @@ impl ClientInner {
 
     /// Whether a read was outdated in a way that matters for the change.
     async fn was_outdated(&self, path: &str, read: Read, loss: Loss, write_type: WriteType) -> Result<bool, Error> {
-        let Some(check) = read.check(path, write_type) else { return Ok(true) };
-        let is_final = check.asks_store;
-        match self.execute(Operation::CheckRead(Box::new(check)), self.deadline()).await {
-            Ok(_) if is_final => self.forget_earlier_read(path),
+        // An append asks the store with every write type, but must not fail for lack of an answer.
+        let is_append = loss == Loss::Appended;
+        let asks_store = is_append || write_type != WriteType::AsyncThrough;
+        let deadline = if is_append { self.deadline_after(APPEND_CHECK_TIMEOUT) } else { self.deadline() };
+        let Some(check) = read.check(path, asks_store) else { return Ok(true) };
+        match self.execute(Operation::CheckRead(Box::new(check)), deadline).await {
+            Ok(_) if asks_store => self.forget_earlier_read(path),
             // The master's cache may learn better, from the upload of this change.
             Ok(_) => {}
             Err(error) if error.status() == Status::Conflict => return Ok(true),
             // The file had been deleted, which only a replacement would undo.
             Err(error) if error.status() == Status::VersionChanged => return Ok(matches!(loss, Loss::Replaced { .. })),
+            Err(_) if is_append => {}
             Err(error) => return Err(error),
         }
         Ok(false)

@@ -119,7 +119,8 @@ impl Vfs {
         if lease.is_recalled() {
             return entry;
         }
-        let terms = Terms { asked_at, until: lease.until() };
+        let is_of_scan = entry.age_for_others.is_some() && entry.metadata.kind() == FileType::Directory;
+        let terms = Terms { asked_at, until: lease.until(), is_of_scan };
         let new = || LeasedDirectory {
             lease: lease.clone(),
             entries: HashMap::new(),
@@ -162,7 +163,7 @@ impl Vfs {
         let leased = directory
             .entries
             .get(&node.record.id)
-            .filter(|entry| now < entry.until && node.changed_at <= entry.asked_at)?;
+            .filter(|entry| now < entry.until && node.changed_at <= entry.asked_at && !entry.is_of_scan)?;
         node.told_at.set(Some(now));
         node.is_refreshed.set(false);
         Some(Entry { leased_for: leased.until - now, ..self.aged_entry(node) })

@@ -32,4 +32,6 @@ pub(crate) struct LeasedDirectory {
 pub(crate) struct Terms {
     pub(crate) asked_at: Stamp,
     pub(crate) until: Instant,
+    /// Whether they are directories whose metadata is fresh enough only for the scan that has asked.
+    pub(crate) is_of_scan: bool,
 }
