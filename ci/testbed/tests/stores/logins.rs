@@ -11,7 +11,10 @@ use tempfile::TempDir;
 use crate::scripted::{answer, header, scripted};
 
 const CHILD: &str = "logins::check_mount";
+/// The variable with which the first check of the mount must fail, and a second one follows.
+const CHECK_TWICE: &str = "CHECK_TWICE";
 const LISTING: &str = "<ListBucketResult><KeyCount>0</KeyCount></ListBucketResult>";
+const BLOBS: &str = "<EnumerationResults><Blobs/></EnumerationResults>";
 const MACHINE_KEYS: &str = r#"{"Code": "Success", "AccessKeyId": "id_of_the_machine", "SecretAccessKey": "s",
     "Token": "t", "Expiration": "2999-01-01T00:00:00Z"}"#;
 const ROLE_KEYS: &str = "<AssumeRoleResponse><AssumeRoleResult><Credentials><AccessKeyId>id_of_the_last_role</AccessKeyId>\
@@ -72,8 +75,14 @@ impl Machine {
     }
 
     fn first_request(&self, scheme: &str, options: &[(&str, &str)]) -> Result<String, String> {
-        let listing = if scheme == "az" { "<EnumerationResults><Blobs/></EnumerationResults>" } else { LISTING };
-        let (endpoint, requests) = scripted(vec![answer(200, &[], listing)]);
+        let listing = if scheme == "az" { BLOBS } else { LISTING };
+        let (requests, error) = self.check(scheme, options, vec![answer(200, &[], listing)]);
+        requests.into_iter().next().ok_or(error)
+    }
+
+    /// Checks a mount whose store gives these answers. Returns its requests, and its error.
+    fn check(&self, scheme: &str, options: &[(&str, &str)], answers: Vec<Vec<u8>>) -> (Vec<String>, String) {
+        let (endpoint, requests) = scripted(answers);
         let own = match scheme {
             "s3" => vec![("aws_endpoint", endpoint.as_str())],
             "gs" => vec![("google_base_url", endpoint.as_str())],
@@ -85,7 +94,7 @@ impl Machine {
         let variables = self.variables.iter().map(|(name, value)| (*name, value.as_str()));
         run_in_subprocess(CHILD, &variables.chain([("MOUNT", mount.as_str())]).collect::<Vec<_>>());
         let error = fs::read_to_string(self.home.path().join("error")).unwrap();
-        requests.try_recv().map_err(|_| error)
+        (requests.try_iter().collect(), error)
     }
 
     #[track_caller]
@@ -102,7 +111,14 @@ async fn check_mount() {
         let (uri, options): (String, BTreeMap<String, String>) =
             serde_json::from_str(&env::var("MOUNT").unwrap()).unwrap();
         let spec = options.into_iter().fold(MountSpec::new(uri), |spec, (name, value)| spec.option(name, value));
-        let error = async { open(&spec)?.check().await }.await.err();
+        let check = async {
+            let store = open(&spec)?;
+            if env::var_os(CHECK_TWICE).is_some() {
+                store.check().await.unwrap_err();
+            }
+            store.check().await
+        };
+        let error = check.await.err();
         fs::write(env::var("HOME").unwrap() + "/error", format!("{error:?}")).unwrap();
     }
 }
@@ -172,6 +188,28 @@ fn failed_login_does_not_fall_back_to_the_machine() {
     // A profile without a login does.
     machine.file("config", "[profile work]\nregion = eu-west-3");
     machine.check_login("s3", "id_of_the_machine");
+}
+
+#[test]
+fn profile_names_the_metadata_server_and_variables_in_lower_case_do_not_count() {
+    let mut machine = Machine::new();
+    let (metadata, _asked) = scripted(metadata_answers());
+    machine.file("config", &format!("[default]\nec2_metadata_service_endpoint = {metadata}"));
+    machine.set("AWS_EC2_METADATA_SERVICE_ENDPOINT", "");
+    machine.set("aws_access_key_id", "id_that_boto3_ignores");
+    machine.set("aws_secret_access_key", "s");
+    // If the profile were ignored, the request for the usual server would end at this proxy.
+    let options = [("proxy_url", &*format!("http://{NOBODY}")), ("proxy_excludes", "127.0.0.1")];
+    assert!(machine.log_in("s3", &options).unwrap().contains("id_of_the_machine"));
+}
+
+#[test]
+fn role_that_needs_a_code_is_refused_with_the_way_out() {
+    let machine = Machine::new();
+    let keys = "aws_access_key_id = i\naws_secret_access_key = s";
+    machine.file("config", &format!("[default]\n{ROLE}\nmfa_serial = m\nsource_profile = own\n[profile own]\n{keys}"));
+    let error = machine.log_in("s3", &[]).unwrap_err();
+    assert!(error.contains("InvalidOption") && error.contains("export-credentials --profile default"), "{error}");
 }
 
 /// With hop limit 1, the answer with a session never reaches a container. Source: botocore, `IMDSFetcher`.
@@ -267,6 +305,54 @@ fn azures_cli_follows_the_managed_identity() {
     machine.check_login("az", "bearer of-the-machine");
     machine.set("AZURE_CLIENT_ID", "unknown");
     assert!(machine.log_in("az", &[]).unwrap_err().contains("HTTP 400"));
+}
+
+/// A login with the role Contributor may fetch the account's key, but has no right to blobs. Source: azure-cli,
+/// `validate_client_parameters`; Azure Storage, "Common REST API error codes".
+#[test]
+fn azures_cli_gives_the_accounts_key_if_its_token_lacks_a_right() {
+    let mut machine = Machine::new();
+    let token = json!({"accessToken": "of-the-cli", "expires_on": 4_102_444_800_u64, "tokenType": "Bearer"});
+    let az = |keys: &str| {
+        let fetch = "'storage account keys list --account-name=a '*";
+        format!("#!/bin/sh\ncase \"$*\" in account*) echo '{token}';; {fetch}) {keys};; *) exit 1;; esac")
+    };
+    let refusal = |code| answer(403, &[("x-ms-error-code", code)], "");
+    let signers = |machine: &Machine, options: &[(&str, &str)], codes: &[&'static str]| {
+        let answers = codes.iter().copied().map(refusal).chain([answer(200, &[], BLOBS)]).collect();
+        let (requests, error) = machine.check("az", options, answers);
+        let schemes = requests.iter().filter_map(|request| header(request, "authorization")?.split(' ').next());
+        (schemes.collect::<Vec<_>>().join(" "), error)
+    };
+    let denied = "AuthorizationPermissionMismatch";
+    let check_stays_denied = |machine: &Machine, options: &[(&str, &str)]| {
+        let (sent, error) = signers(machine, options, &[denied]);
+        assert!(sent == "bearer" && error.contains("PermissionDenied"), "{sent}: {error}");
+    };
+    machine.file("bin/az", &az("exit 1"));
+    check_stays_denied(&machine, &[]);
+    machine.file("bin/az", &az("echo a2V5"));
+    assert_eq!(signers(&machine, &[], &[]).0, "bearer");
+    assert_eq!(signers(&machine, &[], &[denied]), ("bearer sharedkey".to_owned(), "None".to_owned()));
+    assert_eq!(
+        signers(&machine, &[], &[denied, "AuthenticationFailed"]).0,
+        "bearer sharedkey sharedkey",
+        "a rotated key"
+    );
+
+    machine.set(CHECK_TWICE, "1");
+    let forbidden = [denied, "KeyBasedAuthenticationNotPermitted"];
+    assert_eq!(signers(&machine, &[], &forbidden).0, "bearer sharedkey bearer");
+    machine.variables.remove(CHECK_TWICE);
+
+    check_stays_denied(&machine, &[("azure_use_azure_cli", "true")]);
+    let config = machine.file(".azure/config", "[storage]\nauth_mode = login");
+    check_stays_denied(&machine, &[]);
+    fs::remove_file(config).unwrap();
+    let token = r#"{"access_token": "of-the-machine", "expires_on": "4102444800"}"#;
+    let (identity, _asked) = scripted(vec![answer(200, &[], token)]);
+    machine.set("IDENTITY_ENDPOINT", identity);
+    check_stays_denied(&machine, &[]);
 }
 
 #[test]

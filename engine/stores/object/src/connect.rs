@@ -1,6 +1,6 @@
 //! Mount options that the object stores share: URI, traffic limits, connections and endpoints.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, str::FromStr};
 
 use object_store::{
     ClientOptions,
@@ -8,7 +8,7 @@ use object_store::{
 };
 use url::Url;
 
-use crate::s3::v4::AccessKeys;
+use crate::{object::check_prefix, settings::Settings};
 use citius_store_http::{CA_FILE, TrafficConnector, client_options, is_false, is_true};
 use citius_understore::{Error, Result, Secret, Traffic, TrafficSettings, redact};
 
@@ -48,9 +48,11 @@ impl MountConfig {
         Ok(mount)
     }
 
-    /// Applies a setting to the connections that are opened from now on.
-    pub(crate) fn configure(&mut self, key: ClientConfigKey, value: &str) {
-        self.client_options = std::mem::take(&mut self.client_options).with_config(key, value.trim());
+    /// Applies the settings of connections to those that are opened from now on.
+    pub(crate) fn configure(&mut self, settings: &Settings) {
+        for (key, value) in settings.iter().filter_map(|(name, value)| Some((name.parse().ok()?, value))) {
+            self.client_options = std::mem::take(&mut self.client_options).with_config(key, value.expose());
+        }
     }
 
     /// Opens the connections to the store.
@@ -73,25 +75,6 @@ impl MountConfig {
     pub(crate) fn check_endpoint(&self, option: &str, endpoint: &str, http_option: &str) -> Result<()> {
         let allows_http = allows_http(&self.client_options);
         check_endpoint(endpoint, allows_http, http_option).map_err(|reason| self.invalid(option, reason))
-    }
-
-    /// The access keys of the settings with these names, unless both are missing.
-    pub(crate) fn access_keys(&self, names: [&str; 2], values: [Option<&Secret>; 3]) -> Result<Option<AccessKeys>> {
-        let reason = "it is not set, but the option that belongs to it is; set both or neither";
-        AccessKeys::of(values.map(|value| value.map(Secret::expose)))
-            .map_err(|missing| self.invalid(names[missing], reason))
-    }
-}
-
-impl AccessKeys {
-    /// Combines an id, a secret and a session token. The error is the index of the one that is missing.
-    pub(crate) fn of([id, secret, token]: [Option<&str>; 3]) -> Result<Option<Self>, usize> {
-        let token = token.filter(|token| !token.is_empty()).map(Secret::new);
-        match (id, secret) {
-            (Some(id), Some(secret)) => Ok(Some(Self { id: id.into(), secret: secret.into(), token })),
-            (None, None) => Ok(None),
-            _ => Err(usize::from(secret.is_none())),
-        }
     }
 }
 
@@ -134,28 +117,34 @@ fn split_uri(uri: &str, shown: &str) -> Result<(String, String)> {
     let end = rest.match_indices('/').nth(usize::from(has_slash)).map_or(rest.len(), |(slash, _)| slash);
     let (bucket, prefix) = (&rest[..end], rest.get(end + 1..).unwrap_or_default());
     if bucket.is_empty() {
-        return refuse(format!("it names no bucket; write {scheme}://bucket or {scheme}://bucket/prefix"));
+        let noun = if scheme == "swift" { "container" } else { "bucket" };
+        return refuse(format!("it names no {noun}; write {scheme}://{noun} or {scheme}://{noun}/prefix"));
     }
     if !is_arn && bucket.contains(['@', ':']) {
         return refuse("it must not contain keys or a port; give them as options".to_owned());
     }
-    let prefix = prefix.trim_end_matches('/');
-    if prefix.starts_with('/') {
-        return refuse(format!("the prefix begins with a slash; write {scheme}://bucket/prefix"));
-    }
-    // The prefix must be a valid path. It is not percent-decoded.
-    if let Err(Error::InvalidName { reason, .. }) = citius_understore::StorePath::parse(prefix) {
-        return refuse(format!("the prefix cannot be used: {reason}"));
-    }
-    Ok((bucket.to_owned(), prefix.to_owned()))
+    Ok((bucket.to_owned(), check_prefix(prefix, shown)?))
 }
 
-/// The variables of the environment that are text and not empty, by their names in lower case.
-pub(crate) fn environment() -> impl Iterator<Item = (String, Secret)> {
+/// The variables of the environment that are text and not empty, by their names in lower case. As for the makers' tools,
+/// only names in upper case count.
+pub(crate) fn environment() -> BTreeMap<String, Secret> {
     let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
-        Some((name.into_string().ok()?.to_ascii_lowercase(), trimmed(&Secret::new(value.into_string().ok()?))))
+        let name = name.into_string().ok().filter(|name| !name.contains(char::is_lowercase))?;
+        Some((name.to_ascii_lowercase(), trimmed(&Secret::new(value.into_string().ok()?))))
     };
-    std::env::vars_os().filter_map(text).filter(|(_, value)| !value.expose().is_empty())
+    std::env::vars_os().filter_map(text).filter(|(_, value)| !value.expose().is_empty()).collect()
+}
+
+/// The variables that begin with `prefix`, under their own names and under the usual names of `object_store`'s keys.
+pub(crate) fn with_usual_names<K: FromStr + AsRef<str>>(
+    prefix: &str,
+    variables: BTreeMap<String, Secret>,
+) -> impl Iterator<Item = (String, Secret)> {
+    variables.into_iter().filter(move |(name, _)| name.starts_with(prefix)).flat_map(|(name, value)| {
+        let usual = name.parse::<K>().ok().map(|key| (key.as_ref().to_owned(), value.clone()));
+        usual.into_iter().chain([(name, value)])
+    })
 }
 
 /// Removes white space around a value from a file. No access key has it, and signatures made with it would be wrong.
@@ -179,7 +168,8 @@ mod tests {
         assert_eq!(split_uri("s3://b", "").unwrap(), ("b".into(), String::new()));
         assert_eq!(split_uri("gs://b/p/q/", "").unwrap(), ("b".into(), "p/q".into()));
         assert_eq!(split_uri("s3a://b/a%20b", "").unwrap(), ("b".into(), "a%20b".into()));
-        for bad in ["s3://", "oss:///p", "s3://k:s@b/p", "s3://b/../c", "gs://b//p"] {
+        assert_eq!(split_uri("swift://c.with.dots/p/", "").unwrap(), ("c.with.dots".into(), "p".into()));
+        for bad in ["swift://", "s3://", "oss:///p", "s3://k:s@b/p", "s3://b/../c", "gs://b//p"] {
             assert!(matches!(split_uri(bad, bad), Err(Error::InvalidUri { .. })), "{bad}");
         }
     }

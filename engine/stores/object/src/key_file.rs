@@ -1,25 +1,12 @@
-//! Credential files: small files that are read whole, wiped from memory, and checked for changes.
+//! Credential files: small files that are read whole, and wiped from memory.
 
-use std::{
-    fs,
-    io::ErrorKind,
-    path::Path,
-    time::{Duration, SystemTime},
-};
+use std::{fs, io::ErrorKind, path::Path, time::Duration};
 
 use citius_understore::read_settings;
 use zeroize::Zeroizing;
 
-/// Shortest time between two checks of a file for changes.
+/// Shortest time between two reads of a file that may change.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Modification time and length of a file; `None` if it does not exist.
-pub(crate) type FileStamp = Option<(SystemTime, u64)>;
-
-pub(crate) fn file_stamp(file: &Path) -> FileStamp {
-    let metadata = fs::metadata(file).ok()?;
-    Some((metadata.modified().ok()?, metadata.len()))
-}
 
 /// Reads a whole file. `None` if it does not exist.
 pub(crate) fn read_text(file: &Path) -> Result<Option<Zeroizing<String>>, String> {

@@ -16,7 +16,7 @@
 //! | `swift/` | `swift://`: logins and requests |
 //! | `login/` | runs the logins of Amazon, Google, Azure and Alibaba, which a library implements |
 //! | `connect.rs` | the options for connections, which the stores share |
-//! | `given_options.rs` | refuses options for credentials that would have no effect |
+//! | `settings.rs` | a mount's options above what it inherits; refuses options that would have no effect |
 //! | `ini.rs` | the files of settings of Amazon's and Azure's tools |
 //! | `key_file.rs` | credential files, which are read again when they change |
 
@@ -24,12 +24,12 @@ mod azure;
 mod connect;
 #[cfg(test)]
 mod document;
-mod given_options;
 mod ini;
 mod key_file;
 mod login;
 pub mod object;
 mod s3;
+mod settings;
 mod swift;
 
 use std::sync::Arc;

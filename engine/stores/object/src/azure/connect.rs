@@ -9,30 +9,26 @@
 //! | `abfs[s]://CONTAINER@ACCOUNT.dfs.core.windows.net/PREFIX`, `wasb[s]://CONTAINER@ACCOUNT.blob.core.windows.net/PREFIX` | both in the URI; the connection always uses https |
 //! | `az://CONTAINER/PREFIX`, `azure://…`, `abfs[s]://…` | the account is an option or in the environment |
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    ffi::OsString,
-    path::Path,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use object_store::{azure::AzureConfigKey as Key, client::ClientConfigKey};
 use url::Url;
 
 use super::{
     Azure, DigestHeaders,
+    account_key::AccountKey,
     client::Client,
     login::EntraLogin,
     sign::{EntraTokens, Sas, SharedKey},
 };
 use crate::{
-    connect::MountConfig,
-    given_options::{GivenOptions, NO_EFFECT},
+    connect::{MountConfig, environment, with_usual_names},
     ini::Section,
     login::{Sandbox, env_var},
     object::{ObjectStore, check_prefix},
+    settings::{NO_EFFECT, Settings},
 };
-use citius_store_http::{CA_FILE, CredentialCache, ServiceClient, Signer, is_false, is_true};
+use citius_store_http::{CA_FILE, CredentialCache, ServiceClient, Signer};
 use citius_understore::{Advice, Error, Result, Secret, TrafficSettings, redact};
 
 /// The most common options. The error for an unknown option suggests the nearest of these.
@@ -72,15 +68,39 @@ const PUBLIC_HOST: &str = "blob.core.windows.net";
 const EMULATOR_ACCOUNT: &str = "devstoreaccount1";
 const EMULATOR_KEY: &str = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 const EMULATOR_URL: &str = "http://127.0.0.1:10000";
+const UNSIGNED: &str = "azure_skip_signature";
+const AUTH_MODE: &str = "azure_storage_auth_mode";
 /// Variables of Azure's command line tool whose names differ from the option's.
 const OTHER_VARIABLES: [(&str, Key); 2] =
-    [("AZURE_STORAGE_ACCOUNT", Key::AccountName), ("AZURE_STORAGE_KEY", Key::AccessKey)];
-
+    [("azure_storage_account", Key::AccountName), ("azure_storage_key", Key::AccessKey)];
+/// The settings that say who logs in. The authority host counts, because secrets are sent there.
+const CREDENTIALS: [Key; 14] = [
+    Key::AccessKey,
+    Key::ClientId,
+    Key::ClientSecret,
+    Key::AuthorityId,
+    Key::AuthorityHost,
+    Key::SasKey,
+    Key::Token,
+    Key::MsiEndpoint,
+    Key::ObjectId,
+    Key::MsiResourceId,
+    Key::FederatedTokenFile,
+    Key::UseAzureCli,
+    Key::SkipSignature,
+    Key::UseEmulator,
+];
+/// The types of credentials that need settings, in order of precedence.
+const TYPES: [(&str, &[Key]); 5] = [
+    ("bearer_token", &[Key::Token]),
+    ("access_key", &[Key::AccessKey]),
+    ("workload_identity", &[Key::ClientId, Key::AuthorityId, Key::FederatedTokenFile]),
+    ("client_secret", &[Key::ClientId, Key::AuthorityId, Key::ClientSecret]),
+    ("sas_token", &[Key::SasKey]),
+];
 /// The settings of the environment beside which its connection string is ignored.
 const REPLACE_CONNECTION_STRING: [Key; 6] =
     [Key::AccessKey, Key::SasKey, Key::Token, Key::ClientId, Key::SkipSignature, Key::Endpoint];
-
-type Settings = Vec<(Key, Secret)>;
 
 /// Opens a URI with its options.
 pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<ObjectStore> {
@@ -95,29 +115,17 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
 fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(Azure, String)> {
     let container_uri = ContainerUri::parse(uri, &redact(uri))?;
     let mut mount = MountConfig::new(uri, (container_uri.container.clone(), container_uri.prefix.clone()), options)?;
-    let settings = own_settings(&mount, &container_uri)?;
-    let has_own = names(&settings, is_credential);
-    let of_az = env_var("AZURE_CONFIG_DIR").or_else(|| Some(format!("{}/.azure", env_var("HOME")?)));
-    let of_az = of_az.filter(|_| env_var("AZURE_CLIENT_ID").is_none());
-    let variables = of_az.iter().flat_map(|folder| variables_of_az(folder.as_ref())).chain(std::env::vars_os());
-    let settings: HashMap<_, _> =
-        environment(&settings, &container_uri, variables).into_iter().chain(settings).collect();
-    for (key, value) in &settings {
-        if let Key::Client(key) = key {
-            mount.configure(*key, value.expose());
-        }
+    let mut settings = own_settings(&mount, &container_uri)?;
+    let mut variables = environment();
+    if let Some(folder) = env_var("AZURE_CONFIG_DIR").or_else(|| Some(format!("{}/.azure", env_var("HOME")?))) {
+        add_variables_of_az(&mut variables, folder.as_ref());
     }
-    let setting = |key| settings.get(&key).map(|value| value.expose().trim()).filter(|value| !value.is_empty());
-    let is_set = |key: Key| setting(key).is_some_and(is_true);
-    let is_emulator = is_set(Key::UseEmulator);
-    let account = container_uri
-        .account
-        .as_deref()
-        .or_else(|| setting(Key::AccountName))
-        .or_else(|| is_emulator.then_some(EMULATOR_ACCOUNT))
-        .ok_or_else(|| mount.invalid("azure_storage_account_name", "the URI names no account; set this option"))?
-        .to_owned();
-    let endpoint = match (setting(Key::Endpoint), &container_uri.host) {
+    inherit(&mut settings, &container_uri, variables);
+    mount.configure(&settings);
+    let account = container_uri.account.as_deref().or(settings.given(Key::AccountName));
+    let account =
+        account.ok_or_else(|| settings.invalid(Key::AccountName, "the URI names no account; set this option"))?;
+    let endpoint = match (settings.given(Key::Endpoint), &container_uri.host) {
         (Some(endpoint), _) if endpoint.contains('?') => {
             return Err(mount.invalid("azure_storage_endpoint", "it must not contain keys; use azure_storage_sas_key"));
         }
@@ -125,36 +133,35 @@ fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(Azure, Stri
             mount.check_endpoint("azure_storage_endpoint", endpoint, "azure_allow_http")?;
             endpoint.trim_end_matches('/').to_owned()
         }
-        _ if is_emulator => {
+        _ if settings.is_set(Key::UseEmulator) => {
             let url = std::env::var("AZURITE_BLOB_STORAGE_URL").unwrap_or_else(|_| EMULATOR_URL.to_owned());
             format!("{}/{account}", url.trim_end_matches('/'))
         }
         (None, Some(host)) => format!("https://{account}.{host}"),
         (None, None) => format!("https://{account}.{PUBLIC_HOST}"),
     };
-    mount.client_options = mount.client_options.with_allow_http(endpoint.starts_with("http://") || is_set(ALLOW_HTTP));
+    mount.client_options =
+        mount.client_options.with_allow_http(endpoint.starts_with("http://") || settings.is_set(ALLOW_HTTP));
     let (http, traffic) = mount.open()?;
     let incomplete = |option, why| mount.invalid(option, format!("{why}; copy all of it from the Azure portal"));
     let mut own_sas = None;
-    let signer: Option<Arc<dyn Signer>> = match Auth::of(&setting, is_emulator) {
-        Auth::None => None,
-        Auth::Key(key) => {
-            let key = SharedKey::new(&account, key);
+    let signer: Option<Arc<dyn Signer>> = match credential_type(&settings)? {
+        Some(UNSIGNED) => None,
+        Some("access_key") => {
+            let key = settings.get(Key::AccessKey).and_then(|key| SharedKey::new(account, key));
             Some(Arc::new(key.ok_or_else(|| incomplete("azure_storage_account_key", "it is not base64"))?))
         }
-        Auth::Sas(text) => {
-            own_sas = Sas::new(text);
+        Some("sas_token") => {
+            own_sas = settings.get(Key::SasKey).and_then(Sas::new);
             let malformed = || incomplete("azure_storage_sas_key", "it does not have the form sv=…&sig=…");
             Some(Arc::new(own_sas.clone().ok_or_else(malformed)?))
         }
-        Auth::Tokens => {
-            let login = EntraLogin::new(&setting, has_own, Sandbox::new(&mount, &ADVICE));
-            let login = login.map_err(|reason| mount.invalid("azure_credential_type", reason))?;
-            Some(Arc::new(EntraTokens {
-                credentials: CredentialCache::new(login),
-                endpoint: endpoint.clone(),
-                advice: &ADVICE,
-            }))
+        kind => {
+            let login =
+                EntraLogin::new(kind, &settings, settings.has_option(&CREDENTIALS), Sandbox::new(&mount, &ADVICE));
+            let may_fetch_key = is_valid_name(account) && settings.get(AUTH_MODE) != Some("login");
+            let (credentials, key) = (CredentialCache::new(login), may_fetch_key.then(|| AccountKey::new(account)));
+            Some(Arc::new(EntraTokens { credentials, key, endpoint: endpoint.clone(), advice: &ADVICE }))
         }
     };
     let container_url = format!("{endpoint}/{}", container_uri.container);
@@ -169,7 +176,6 @@ fn own_settings(mount: &MountConfig, container_uri: &ContainerUri) -> Result<Set
     const SECRET: &str = "azure_storage_client_secret";
     const TOKEN_FILE: &str = "azure_federated_token_file";
     const CLI: &str = "azure_use_azure_cli";
-    const UNSIGNED: &str = "azure_skip_signature";
     const IDENTITY: &[&str] = &["azure_msi_endpoint", "azure_object_id", "azure_msi_resource_id"];
     const KINDS: [&[&str]; 7] = [
         &["azure_storage_account_key"],
@@ -180,24 +186,20 @@ fn own_settings(mount: &MountConfig, container_uri: &ContainerUri) -> Result<Set
         &[CLI],
         IDENTITY,
     ];
-    let parse = |(name, value): (&String, &Secret)| Ok((option_key(name, mount)?, value.clone()));
-    let settings = mount.options.iter().map(parse).collect::<Result<Settings>>()?;
-    let setting = |wanted| settings.iter().find(|(key, _)| *key == wanted).map(|(_, value)| value.expose().trim());
-    if let (Some(option), Some(account)) = (setting(Key::AccountName), &container_uri.account)
+    let settings = Settings::of(mount, |name| usual_name(name, mount))?;
+    if let (Some(option), Some(account)) = (settings.get(Key::AccountName), &container_uri.account)
         && option != account
     {
         return Err(mount.invalid("azure_storage_account_name", "the URI names another account; leave this option out"));
     }
-    let options = settings.iter().map(|(key, value)| (key.as_ref(), value));
-    let given =
-        GivenOptions::new(&mount.shown, options).with_switches(&[CLI, UNSIGNED, "azure_storage_use_emulator"])?;
-    given.check_exclusive(&[&KINDS.concat(), &[UNSIGNED]])?;
+    settings.check_switches(&[CLI, UNSIGNED, "azure_storage_use_emulator"])?;
+    settings.check_exclusive(&[&KINDS.concat(), &[UNSIGNED]])?;
     // With a type, the administrator has said which of several kinds to use.
-    if setting(Key::CredentialType).is_none_or(|kind| kind == "auto") {
-        given.check_exclusive(&KINDS)?;
+    if settings.get(Key::CredentialType).is_none_or(|kind| kind == "auto") {
+        settings.check_exclusive(&KINDS)?;
         for option in [SECRET, TOKEN_FILE] {
-            given.check_needs(option, &["azure_storage_client_id"])?;
-            given.check_needs(option, &["azure_storage_tenant_id"])?;
+            settings.check_needs(option, &["azure_storage_client_id"])?;
+            settings.check_needs(option, &["azure_storage_tenant_id"])?;
         }
     }
     Ok(settings)
@@ -210,41 +212,20 @@ pub(super) fn connect_anonymously() -> Client {
     connect("az://container@account.blob.core.windows.net", &options.into()).expect("the options are valid").0.client
 }
 
-/// Authentication of requests.
-enum Auth<'a> {
-    None,
-    Key(&'a str),
-    Sas(&'a str),
-    Tokens,
-}
-
-impl<'a> Auth<'a> {
-    /// Chooses among the credentials in the settings. `login.rs` chooses among those for tokens.
-    fn of(setting: &impl Fn(Key) -> Option<&'a str>, is_emulator: bool) -> Self {
-        if setting(Key::SkipSignature).is_some_and(is_true) {
-            return Self::None;
-        }
-        let key = setting(Key::AccessKey).map(Self::Key);
-        let sas = setting(Key::SasKey).map(Self::Sas);
-        match setting(Key::CredentialType).unwrap_or("auto") {
-            "auto" => {}
-            "access_key" => return key.unwrap_or(Self::Tokens),
-            "sas_token" => return sas.unwrap_or(Self::Tokens),
-            _ => return Self::Tokens,
-        }
-        let has_principal = setting(Key::ClientId).is_some()
-            && setting(Key::AuthorityId).is_some()
-            && (setting(Key::ClientSecret).is_some() || setting(Key::FederatedTokenFile).is_some());
-        if setting(Key::Token).is_some() {
-            return Self::Tokens;
-        }
-        match (key, sas) {
-            (Some(key), _) => key,
-            (None, Some(sas)) if !has_principal => sas,
-            (None, None) if is_emulator => Self::Key(EMULATOR_KEY),
-            _ => Self::Tokens,
-        }
-    }
+/// The type of credentials that a setting names, or else the first of [`TYPES`] that is complete.
+fn credential_type(settings: &Settings) -> Result<Option<&str>> {
+    let is_complete = |needs: &[Key]| needs.iter().all(|key| settings.given(key).is_some());
+    let reason = match settings.given(Key::CredentialType).unwrap_or("auto") {
+        _ if settings.is_set(UNSIGNED) => return Ok(Some(UNSIGNED)),
+        "auto" => return Ok(TYPES.iter().find(|(_, needs)| is_complete(needs)).map(|(kind, _)| *kind)),
+        kind @ ("azure_cli" | "managed_identity") => return Ok(Some(kind)),
+        kind => match TYPES.iter().find(|(known, _)| *known == kind) {
+            Some((_, needs)) if is_complete(needs) => return Ok(Some(kind)),
+            Some(_) => format!("the options that {kind} needs are not all set"),
+            None => "it is no type of credentials; leave it out, or see the manual".to_owned(),
+        },
+    };
+    Err(settings.invalid(Key::CredentialType, reason))
 }
 
 /// The parts of a URI.
@@ -304,62 +285,53 @@ fn is_valid_name(name: &str) -> bool {
     name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
 }
 
-/// The section `storage` of the configuration of `az`, as the variables that stand for it. Source: azure-cli,
-/// `validate_client_parameters`.
-fn variables_of_az(folder: &Path) -> Vec<(OsString, OsString)> {
+/// Adds the section `storage` of the configuration of `az`, as the variables that stand for it. Its keys are left out if
+/// `az` would ignore them, or if the environment names an identity. Source: azure-cli, `validate_client_parameters`.
+fn add_variables_of_az(variables: &mut BTreeMap<String, Secret>, folder: &Path) {
     let section = Section::read(&folder.join("config"), "storage");
     let section = section.inspect_err(|error| tracing::warn!(%error, "the configuration of az is not used"));
     let section = section.ok().flatten().unwrap_or_default();
-    let variable =
-        |name: &str| Some((format!("AZURE_STORAGE_{}", name.to_uppercase()).into(), section.get(name)?.into()));
-    ["account", "key", "sas_token", "connection_string"].into_iter().filter_map(variable).collect()
+    let mode = variables.get(AUTH_MODE).map(Secret::expose).or(section.get("auth_mode"));
+    let has_keys = mode != Some("login") && !variables.contains_key("azure_client_id");
+    let keys = ["key", "sas_token", "connection_string"].into_iter().filter(|_| has_keys);
+    for (name, value) in keys.chain(["account", "auth_mode"]).filter_map(|name| Some((name, section.get(name)?))) {
+        variables.entry(format!("azure_storage_{name}")).or_insert_with(|| value.into());
+    }
 }
 
-/// Reads settings from the environment. Its credentials are used only if the options give none, and the same holds for
-/// its endpoint, so that the two sources are never mixed. An account key is never used for another account.
-fn environment(
-    settings: &Settings,
-    container_uri: &ContainerUri,
-    variables: impl Iterator<Item = (OsString, OsString)>,
-) -> Settings {
-    let own_keys = names(settings, is_credential);
-    let own_endpoint = names(settings, is_endpoint) || container_uri.host.is_some();
-    let variables = variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let variables: BTreeMap<_, _> = variables.map(|(name, value)| (name, Secret::new(value))).collect();
-    let mut found: Settings = variables
-        .iter()
-        .filter_map(|(name, value)| {
-            let other = OTHER_VARIABLES.iter().find(|(variable, _)| variable == name).map(|(_, key)| *key);
-            let named = || name.starts_with("AZURE_").then(|| name.to_ascii_lowercase().parse().ok()).flatten();
-            Some((other.or_else(named)?, value.clone()))
-        })
-        .filter(|(key, _)| !matches!(key, Key::ContainerName) && !is_unsupported(key))
-        .collect();
-    let account_of = |settings: &Settings| {
-        settings.iter().find(|(key, _)| *key == Key::AccountName).map(|(_, value)| value.expose().to_owned())
-    };
-    let account = container_uri.account.clone().or_else(|| account_of(settings));
-    if let Some(text) = variables.get("AZURE_STORAGE_CONNECTION_STRING")
-        && !own_keys
-        && !found.iter().any(|(key, _)| REPLACE_CONNECTION_STRING.contains(key))
-        && let connection = connection_settings(text.expose())
-        && [account.clone(), account_of(&found)]
-            .iter()
-            .all(|named| named.is_none() || *named == account_of(&connection))
-    {
-        found.extend(connection);
+/// Adds the environment. An account key is never used for another account.
+fn inherit(settings: &mut Settings, container_uri: &ContainerUri, variables: BTreeMap<String, Secret>) {
+    settings.inherit(with_usual_names::<Key>("azure_", variables));
+    for (variable, key) in OTHER_VARIABLES {
+        settings.inherit(settings.get(variable).map(|value| (key, value.into())));
     }
-    let is_other = matches!((&account, account_of(&found)), (Some(account), Some(theirs)) if *account != theirs);
-    found
-        .into_iter()
-        .filter(|(key, _)| !(own_keys && is_credential(key) || own_endpoint && is_endpoint(key)))
-        .filter(|(key, _)| !(is_other && matches!(key, Key::AccessKey | Key::SasKey)))
-        .filter(|(key, _)| !(account.is_some() && matches!(key, Key::AccountName)))
-        .collect()
+    let account = container_uri.account.as_deref().or(settings.option(Key::AccountName)).map(str::to_owned);
+    if let Some(text) = settings.get("azure_storage_connection_string")
+        && !settings.has_option(&CREDENTIALS)
+        && !settings.inherits(&REPLACE_CONNECTION_STRING)
+        && let connection = connection_settings(text)
+        && let theirs = connection.iter().find(|(key, _)| *key == Key::AccountName).map(|(_, name)| name.expose())
+        && [account.as_deref(), settings.inherited(Key::AccountName)]
+            .iter()
+            .all(|name| name.is_none() || *name == theirs)
+    {
+        settings.inherit(connection);
+    }
+    if account.zip(settings.inherited(Key::AccountName)).is_some_and(|(account, theirs)| account != theirs) {
+        settings.forget(&[Key::AccessKey, Key::SasKey]);
+    }
+    settings.keep_apart(&CREDENTIALS, &[Key::CredentialType]);
+    if container_uri.host.is_some() || settings.has_option(&[Key::Endpoint, Key::UseEmulator]) {
+        settings.forget(&[Key::Endpoint, Key::UseEmulator, ALLOW_HTTP]);
+    }
+    if settings.is_set(Key::UseEmulator) {
+        settings.inherit([(Key::AccountName, EMULATOR_ACCOUNT.into())]);
+        settings.inherit(settings.given(Key::SasKey).is_none().then(|| (Key::AccessKey, EMULATOR_KEY.into())));
+    }
 }
 
 /// The settings in a connection string. Source: azure-storage-blob for Python, `parse_connection_str`.
-fn connection_settings(text: &str) -> Settings {
+fn connection_settings(text: &str) -> Vec<(Key, Secret)> {
     let pairs = || text.split(';').filter_map(|pair| pair.trim().split_once('='));
     let field = |name| pairs().find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned());
     let in_endpoint = || Some(Url::parse(&field("BlobEndpoint")?).ok()?.domain()?.split('.').next()?.to_owned());
@@ -374,57 +346,15 @@ fn connection_settings(text: &str) -> Settings {
     settings.into_iter().filter_map(|(key, value)| Some((key, Secret::new(value?)))).collect()
 }
 
-/// Whether the options name something of a group. One that only says how to authenticate or connect does not replace
-/// the environment's credentials or endpoint. The authority host counts as a credential, because secrets are sent there.
-fn names(options: &Settings, group: fn(&Key) -> bool) -> bool {
-    let says_how = |key: &Key| matches!(key, Key::CredentialType | Key::Client(_));
-    options.iter().any(|(key, value)| group(key) && !says_how(key) && !is_false(value.expose()))
-}
-
-/// Settings that would need additional headers on each of our requests, or that select another service.
-fn is_unsupported(key: &Key) -> bool {
-    matches!(
-        key,
-        Key::EncryptionKey
-            | Key::UseFabricEndpoint
-            | Key::FabricTokenServiceUrl
-            | Key::FabricWorkloadHost
-            | Key::FabricSessionToken
-            | Key::FabricClusterIdentifier
-    )
-}
-
-fn is_credential(key: &Key) -> bool {
-    matches!(
-        key,
-        Key::AccessKey
-            | Key::ClientId
-            | Key::ClientSecret
-            | Key::AuthorityId
-            | Key::AuthorityHost
-            | Key::SasKey
-            | Key::Token
-            | Key::MsiEndpoint
-            | Key::ObjectId
-            | Key::MsiResourceId
-            | Key::FederatedTokenFile
-            | Key::UseAzureCli
-            | Key::CredentialType
-            | Key::SkipSignature
-            | Key::UseEmulator
-    )
-}
-
-fn is_endpoint(key: &Key) -> bool {
-    matches!(*key, Key::Endpoint | Key::UseEmulator | ALLOW_HTTP)
-}
-
-fn option_key(name: &str, mount: &MountConfig) -> Result<Key> {
+fn usual_name(name: &str, mount: &MountConfig) -> Result<String> {
     let reason = match name.parse().map_err(|_| TrafficSettings::unknown_option(name, COMMON_OPTIONS, &mount.shown))? {
         Key::ContainerName => "the URI names the container; leave this option out",
-        key if is_unsupported(&key) => "this is not supported; use a storage account with its configured encryption",
+        // These would need further headers on each of our requests, or select another service.
+        key if key == Key::EncryptionKey || key.as_ref().contains("_fabric_") => {
+            "this is not supported; use a storage account with its configured encryption"
+        }
         Key::DisableTagging | Key::Client(ClientConfigKey::DefaultContentType) => NO_EFFECT,
-        key => return Ok(key),
+        key => return Ok(key.as_ref().to_owned()),
     };
     Err(mount.invalid(name, reason))
 }
@@ -497,86 +427,82 @@ mod tests {
         assert!(error.to_string().contains("azure_allow_http=true"), "{error}");
     }
 
+    fn inherited(own: &[(&str, &str)], uri: &str, variables: BTreeMap<String, Secret>) -> Settings {
+        let mut settings = Settings::with(own);
+        inherit(&mut settings, &ContainerUri::parse(uri, "").unwrap(), variables);
+        settings
+    }
+
     #[test]
-    fn the_configuration_of_az_gives_keys() {
-        let (folder, uri) = (tempfile::tempdir().unwrap(), ContainerUri::parse("az://c", "").unwrap());
-        assert!(variables_of_az(folder.path()).is_empty());
-        for storage in ["account = acc\nkey = k==", "connection_string = AccountName=acc;AccountKey=k=="] {
+    fn the_configuration_of_az_gives_the_keys_that_az_would_use() {
+        let folder = tempfile::tempdir().unwrap();
+        let found = |storage: &str, variables: &[(&str, &str)]| {
             std::fs::write(folder.path().join("config"), format!("[core]\nkey = other\n\n[storage]\n{storage}\n"))
                 .unwrap();
-            let found = environment(&vec![], &uri, variables_of_az(folder.path()).into_iter());
-            assert_eq!(Vec::from_iter(found.iter().map(|(_, value)| value.expose())), ["acc", "k=="]);
-        }
+            let mut variables = options(variables);
+            add_variables_of_az(&mut variables, folder.path());
+            let settings = inherited(&[], "az://c", variables);
+            [Key::AccountName, Key::AccessKey].map(|key| settings.get(key).unwrap_or_default().to_owned())
+        };
+        let keys = "account = acc\nkey = k==";
+        assert_eq!(found("", &[]), [""; 2]);
+        assert_eq!(found(keys, &[]), ["acc", "k=="]);
+        assert_eq!(found("connection_string = AccountName=acc;AccountKey=k==", &[]), ["acc", "k=="]);
+        assert_eq!(found(keys, &[("azure_storage_account_key", "own")]), ["acc", "own"]);
+        assert_eq!(found(&format!("{keys}\nauth_mode = login"), &[]), ["acc", ""]);
+        assert_eq!(found(keys, &[(AUTH_MODE, "login")]), ["acc", ""]);
+        assert_eq!(found(keys, &[("azure_client_id", "c")]), ["acc", ""]);
     }
 
     /// Another program's key for another account, or an incomplete set of its credentials, would break the mount.
     #[test]
     fn environment_fills_gaps_without_mixing_credentials() {
-        let env = |pairs: &[(&str, &str)], own: &Settings, uri: &str| {
-            let variables: Vec<_> = pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-            let mut keys: Vec<_> = environment(own, &ContainerUri::parse(uri, "").unwrap(), variables.into_iter())
-                .into_iter()
-                .map(|(key, _)| key.as_ref().to_owned())
-                .collect();
-            keys.sort();
-            keys
-        };
-        let theirs = [
-            ("AZURE_STORAGE_ACCOUNT", "acc"),
-            ("AZURE_STORAGE_KEY", "k"),
-            ("AZURE_STORAGE_ENDPOINT", "e"),
-            ("PATH", "p"),
-        ];
         let all = ["azure_storage_account_key", "azure_storage_account_name", "azure_storage_endpoint"];
-        assert_eq!(env(&theirs, &vec![], "az://c"), all);
-        assert_eq!(env(&theirs, &vec![], "abfss://c@acc.dfs.core.windows.net"), all[..1]);
-        assert!(env(&theirs, &vec![], "abfss://c@other.dfs.core.windows.net").is_empty());
-        let string = [("AZURE_STORAGE_CONNECTION_STRING", "AccountName=acc;AccountKey=k==;EndpointSuffix=core.test")];
-        assert_eq!(env(&string, &vec![], "az://c"), all);
-        assert!(env(&string, &vec![], "abfss://c@other.dfs.core.windows.net").is_empty());
-        assert_eq!(env(&[string[0], theirs[1]], &vec![], "az://c"), all[..1]);
-        assert!(env(&[string[0], ("AZURE_TENANT_ID", "t")], &vec![], "az://c").contains(&all[0].to_owned()));
+        let env =
+            |pairs: &[(&str, &str)], own: &[(&str, &str)], uri| inherited(own, uri, options(pairs)).inherited_of(&all);
+        let (same, other) = ("abfss://c@acc.dfs.core.windows.net", "abfss://c@other.dfs.core.windows.net");
+        let theirs = [("azure_storage_account", "acc"), ("azure_storage_key", "k"), ("azure_storage_endpoint", "e")];
+        assert_eq!(env(&theirs, &[], "az://c"), all);
+        assert_eq!(env(&theirs, &[], same), all[..2]);
+        assert_eq!(env(&theirs, &[], other), all[1..2]);
+        let string = [("azure_storage_connection_string", "AccountName=acc;AccountKey=k==;EndpointSuffix=core.test")];
+        assert_eq!(env(&string, &[], "az://c"), all);
+        assert!(env(&string, &[], other).is_empty());
+        assert_eq!(env(&[string[0], theirs[1]], &[], "az://c"), all[..1]);
+        assert_eq!(env(&[string[0], ("azure_tenant_id", "t")], &[], "az://c"), all);
         // As for `az`, the account's name beside its connection string does not hide the key.
-        assert_eq!(env(&[string[0], theirs[0]], &vec![], "abfss://c@acc.dfs.core.windows.net"), all[..1]);
-        assert_eq!(env(&[string[0], ("AZURE_STORAGE_ACCOUNT", "other")], &vec![], "az://c"), all[1..2]);
-        let own = vec![(Key::SasKey, Secret::new("sig=x"))];
-        assert_eq!(env(&theirs, &own, "az://c"), all[1..]);
-        let own = vec![(Key::AuthorityHost, Secret::new("https://elsewhere"))];
+        assert_eq!(env(&[string[0], theirs[0]], &[], same), all[..2]);
+        assert_eq!(env(&[string[0], ("azure_storage_account", "other")], &[], "az://c"), all[1..2]);
+        assert_eq!(env(&theirs, &[("azure_storage_sas_key", "sig=x")], "az://c"), all[1..]);
         assert_eq!(
-            env(&theirs, &own, "az://c"),
+            env(&theirs, &[("azure_storage_authority_host", "https://elsewhere")], "az://c"),
             all[1..],
             "secrets from the environment are not sent to another authority host"
         );
         // These options name neither credentials nor a server.
-        for (key, value) in [
-            (Key::Client(ClientConfigKey::AllowHttp), "true"),
-            (Key::CredentialType, "access_key"),
-            (Key::SkipSignature, "false"),
-        ] {
-            assert_eq!(env(&theirs, &vec![(key, Secret::new(value))], "az://c"), all, "{key:?}");
+        for option in [("allow_http", "true"), ("azure_credential_type", "access_key"), (UNSIGNED, "false")] {
+            assert_eq!(env(&theirs, &[option], "az://c"), all, "{option:?}");
         }
     }
 
     #[test]
     fn chooses_credentials_in_documented_order() {
-        let auth = |settings: &[(Key, &'static str)], is_emulator| {
-            let setting = |key: Key| settings.iter().find(|(found, _)| *found == key).map(|(_, value)| *value);
-            match Auth::of(&setting, is_emulator) {
-                Auth::None => "none",
-                Auth::Key(_) => "key",
-                Auth::Sas(_) => "sas",
-                Auth::Tokens => "tokens",
-            }
+        let kind = |own: &[(Key, &str)]| {
+            let own: Vec<_> = own.iter().map(|(key, value)| (key.as_ref(), *value)).collect();
+            credential_type(&inherited(&own, "az://c", BTreeMap::new())).unwrap().unwrap_or_default().to_owned()
         };
-        let principal = [(Key::ClientId, "c"), (Key::AuthorityId, "t"), (Key::ClientSecret, "s"), (Key::SasKey, "x")];
-        assert_eq!(auth(&[], false), "tokens");
-        assert_eq!(auth(&[], true), "key");
-        assert_eq!(auth(&[(Key::SasKey, "x")], true), "sas");
-        assert_eq!(auth(&[(Key::SasKey, "x"), (Key::AccessKey, "k")], false), "key");
-        assert_eq!(auth(&[(Key::Token, "t"), (Key::AccessKey, "k")], false), "tokens");
-        assert_eq!(auth(&principal, false), "tokens");
-        assert_eq!(auth(&[(Key::AccessKey, "k"), (Key::CredentialType, "managed_identity")], false), "tokens");
-        assert_eq!(auth(&[(Key::AccessKey, "k"), (Key::SkipSignature, "true")], false), "none");
+        let (key, sas, emulator) = ((Key::AccessKey, "k"), (Key::SasKey, "x"), (Key::UseEmulator, "true"));
+        assert_eq!(kind(&[]), "");
+        assert_eq!(kind(&[emulator]), "access_key");
+        assert_eq!(kind(&[sas, emulator]), "sas_token");
+        assert_eq!(kind(&[sas, key]), "access_key");
+        assert_eq!(kind(&[(Key::Token, "t"), key]), "bearer_token");
+        assert_eq!(
+            kind(&[(Key::ClientId, "c"), (Key::AuthorityId, "t"), (Key::ClientSecret, "s"), sas]),
+            "client_secret"
+        );
+        assert_eq!(kind(&[key, (Key::CredentialType, "managed_identity")]), "managed_identity");
+        assert_eq!(kind(&[key, (Key::SkipSignature, "true")]), UNSIGNED);
     }
 
     #[test]

@@ -4,7 +4,10 @@
 //! `DefaultAzureCredential`. The first that issues a token stays the mount's identity.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -15,8 +18,11 @@ use reqsign_azure_storage::{
     ImdsCredentialProvider, StaticCredentialProvider, WorkloadIdentityCredentialProvider,
 };
 
-use crate::login::{Commands, Provider, Sandbox, to_utc};
-use citius_store_http::{CredentialError, CredentialSource, IssuedCredential, is_true};
+use crate::{
+    login::{Commands, Provider, Sandbox, to_utc},
+    settings::Settings,
+};
+use citius_store_http::{CredentialError, CredentialSource, IssuedCredential};
 use citius_understore::Secret;
 
 /// How long a managed identity may take before `az` is tried. Outside Azure, nothing answers.
@@ -42,17 +48,14 @@ pub(super) struct EntraLogin {
     sandbox: Arc<Sandbox>,
     /// Empty while neither a setting nor a token has decided between the managed identity and `az`.
     chosen: OnceLock<Box<Provider<Credential>>>,
+    has_found_az: AtomicBool,
 }
 
 impl EntraLogin {
-    /// `has_own` tells whether the mount's options name credentials. Those of the environment are then left out. The
-    /// error is about the option `azure_credential_type`.
-    pub(super) fn new<'a>(
-        setting: &impl Fn(Key) -> Option<&'a str>,
-        has_own: bool,
-        mut sandbox: Sandbox,
-    ) -> Result<Self, String> {
-        sandbox.variables.extend(VARIABLES.iter().filter_map(|(key, name)| Some((*name, Secret::new(setting(*key)?)))));
+    /// `kind` is the type of credentials that the settings name or complete. `has_own` tells whether the mount's options
+    /// name credentials. Those of the environment are then left out.
+    pub(super) fn new(kind: Option<&str>, settings: &Settings, has_own: bool, mut sandbox: Sandbox) -> Self {
+        sandbox.set(VARIABLES.map(|(key, name)| (name, settings.given(key))));
         sandbox.inherit(&HOST_VARIABLES);
         if !has_own {
             sandbox.inherit(&[CERTIFICATE, "AZURE_CLIENT_SEND_CERTIFICATE_CHAIN"]);
@@ -62,31 +65,28 @@ impl EntraLogin {
             sandbox.variables.remove(ENDPOINT);
         }
         sandbox.commands = Commands::Any;
-        let is_client = setting(Key::ClientId).and(setting(Key::AuthorityId)).is_some();
-        let has = |key| is_client && setting(key).is_some();
-        let kind = setting(Key::CredentialType).unwrap_or("auto");
-        let chosen: Box<Provider<Credential>> = match (kind, setting(Key::Token)) {
-            ("auto" | "bearer_token", Some(token)) => Box::new(StaticCredentialProvider::new_bearer_token(token)),
-            ("auto" | "workload_identity", _) if has(Key::FederatedTokenFile) => {
-                Box::new(WorkloadIdentityCredentialProvider::new())
-            }
-            ("auto" | "client_secret", _) if has(Key::ClientSecret) => Box::new(ClientSecretCredentialProvider::new()),
-            ("auto", _) if is_client && sandbox.variables.contains_key(CERTIFICATE) => {
-                Box::new(ClientCertificateCredentialProvider::new())
-            }
-            _ if kind == "azure_cli" || kind == "auto" && setting(Key::UseAzureCli).is_some_and(is_true) => {
+        let has_certificate =
+            [CERTIFICATE, "AZURE_CLIENT_ID", "AZURE_TENANT_ID"].map(|name| sandbox.variables.get(name));
+        let chosen: Option<Box<Provider<Credential>>> = match (kind, settings.given(Key::Token)) {
+            (Some("bearer_token"), Some(token)) => Some(Box::new(StaticCredentialProvider::new_bearer_token(token))),
+            (Some("workload_identity"), _) => Some(Box::new(WorkloadIdentityCredentialProvider::new())),
+            (Some("client_secret"), _) => Some(Box::new(ClientSecretCredentialProvider::new())),
+            (None, _) if !has_certificate.contains(&None) => Some(Box::new(ClientCertificateCredentialProvider::new())),
+            _ if kind.map_or(settings.is_set(Key::UseAzureCli), |kind| kind == "azure_cli") => {
                 // `az` refuses a tenant if it has logged in as a managed identity.
                 sandbox.variables.clear();
-                Box::new(AzureCliCredentialProvider::new())
+                Some(Box::new(AzureCliCredentialProvider::new()))
             }
-            ("auto", _) if !has_own => return Ok(Self { sandbox: Arc::new(sandbox), chosen: OnceLock::new() }),
-            ("auto" | "managed_identity", _) => managed_identity(),
-            ("access_key" | "sas_token" | "bearer_token" | "workload_identity" | "client_secret", _) => {
-                return Err(format!("the options that {kind} needs are not all set"));
-            }
-            _ => return Err("it is no type of credentials; leave it out, or see the manual".to_owned()),
+            (None, _) if !has_own => None,
+            _ => Some(managed_identity()),
         };
-        Ok(Self { sandbox: Arc::new(sandbox), chosen: OnceLock::from(chosen) })
+        let chosen = chosen.map_or_else(OnceLock::new, OnceLock::from);
+        Self { sandbox: Arc::new(sandbox), chosen, has_found_az: AtomicBool::new(false) }
+    }
+
+    /// Whether the tokens come from `az`, although no setting asks for its tokens.
+    pub(super) fn has_found_az(&self) -> bool {
+        self.has_found_az.load(Relaxed)
     }
 
     async fn choose(&self) -> Result<Credential, CredentialError> {
@@ -104,7 +104,10 @@ impl EntraLogin {
             probed => probed,
         };
         match (log_in(Box::new(AzureCliCredentialProvider::new())).await, probed) {
-            (Ok(credential), _) => Ok(credential),
+            (Ok(credential), _) => {
+                self.has_found_az.store(true, Relaxed);
+                Ok(credential)
+            }
             (Err(_), Ok(refused)) => refused,
             (Err(_), Err(_)) => log_in(managed_identity()).await,
         }

@@ -16,7 +16,7 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
 /// Runs a program, which is the first of `words`, without a shell or input. Returns its output if it succeeds.
-pub(super) async fn run(words: &[&str]) -> Result<Vec<u8>, String> {
+pub(crate) async fn run(words: &[&str]) -> Result<Vec<u8>, String> {
     tokio::time::timeout(PROCESS_TIMEOUT, output_of(words))
         .await
         .map_err(|_| format!("the command did not end within {} s", PROCESS_TIMEOUT.as_secs()))?

@@ -10,7 +10,7 @@
 //! This module also builds the error messages. The library's own do not always distinguish an outage from a denial, and
 //! some quote the whole response, which may contain a token.
 
-mod command;
+pub(crate) mod command;
 mod crypto;
 
 use std::{
@@ -101,9 +101,14 @@ impl Sandbox {
         Self { variables, virtual_file, commands: Commands::Forbidden, secret_url, connector, options, advice, clients }
     }
 
+    /// Lets the library see those of these variables that have a value.
+    pub(crate) fn set(&mut self, variables: impl IntoIterator<Item = (&'static str, Option<impl Into<Secret>>)>) {
+        self.variables.extend(variables.into_iter().filter_map(|(name, value)| Some((name, value?.into()))));
+    }
+
     /// Lets the library see these variables of the process.
     pub(crate) fn inherit(&mut self, names: &[&'static str]) {
-        self.variables.extend(names.iter().filter_map(|name| Some((*name, Secret::new(env_var(name)?)))));
+        self.set(names.iter().map(|name| (*name, env_var(name))));
     }
 
     pub(crate) async fn log_in<C: Send + Sync + Unpin + 'static>(

@@ -12,26 +12,26 @@ use url::{Host, Url};
 
 use super::{
     S3,
-    aws_keys::KeySearch,
-    aws_settings::{Merged, Naming, Settings, from_environment, is_unsupported, merge},
-    bucket_kind::BucketKind,
+    aws_keys::find_keys,
+    aws_settings::{FIPS, merge, with_variables},
+    bucket_kind::{BucketKind, Hosts},
     client::Client,
     dialect,
     encryption::{self, Encryption},
     express::SessionSigner,
     part_digests::PartDigests,
-    profile::Profile,
+    profile::{CONFIG_FILE, CREDENTIALS_FILE, PROFILE, Profile},
     region::RegionFinder,
-    signers::{AccessKeySource, V4Signer},
+    signers::V4Signer,
     sqs::{EVENTS_QUEUE, Queue},
     v4::{AWS4, AWS4_EXPRESS},
 };
 use crate::{
     connect::{MountConfig, environment, payer},
-    given_options::{GivenOptions, NO_EFFECT},
     object::ObjectStore,
+    settings::{NO_EFFECT, Settings},
 };
-use citius_store_http::{CA_FILE, ServiceClient, Signer, is_true};
+use citius_store_http::{CA_FILE, ServiceClient, Signer};
 use citius_understore::{Advice, Error, Result, Secret, TrafficSettings, redact};
 
 /// The most common options. The error for an unknown option suggests the nearest of these.
@@ -61,13 +61,7 @@ const COMMON_OPTIONS: &[&str] = &[
     "proxy_url",
 ];
 
-/// Options that `object_store` does not have.
-pub(super) const PROFILE: &str = "aws_profile";
-const CREDENTIALS_FILE: &str = "aws_shared_credentials_file";
-const CONFIG_FILE: &str = "aws_config_file";
 pub(super) const METADATA_DISABLED: &str = "aws_ec2_metadata_disabled";
-/// The variable with a file of certificate authorities for Amazon's tools.
-const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
 pub(super) static ADVICE: Advice = Advice {
     bucket: "bucket",
@@ -112,49 +106,42 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
 /// Connects to the bucket of a URI. Also returns the prefix.
 pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(S3, String)> {
     let mut mount = MountConfig::read(uri, options)?;
-    let profile_options = [PROFILE, CREDENTIALS_FILE, CONFIG_FILE].map(|name| mount.options.remove(name));
     let queue_url = mount.options.remove(EVENTS_QUEUE);
-    let metadata_disabled = mount.options.remove(METADATA_DISABLED);
-    GivenOptions::new(&mount.shown, metadata_disabled.iter().map(|value| (METADATA_DISABLED, value)))
-        .with_switches(&[METADATA_DISABLED])?;
     let encryption = Encryption::take(&mut mount)?;
-    let has_profile_option = profile_options[0].is_some();
-    let (Merged { settings, hosts, .. }, own, profile) = read_settings(&mut mount, profile_options)?;
-    let setting = |key: Key| settings.get(&key).map(Secret::expose);
-    let is_set = |key: Key| setting(key).is_some_and(is_true);
+    let (settings, profile) = read_settings(&mut mount)?;
+    let hosts = Hosts { is_fips: settings.is_set(FIPS), is_dual_stack: settings.is_set(Key::UseDualstackEndpoint) };
     let bucket = mount.bucket.clone();
     let kind = BucketKind::of(&bucket)
         .map_err(|reason| Error::InvalidUri { uri: mount.shown.clone(), reason: reason.to_owned() })?;
-    let has_region_option = own.iter().any(|key| matches!(key, Key::Region | Key::DefaultRegion));
+    let has_region_option = settings.has_option(&[Key::Region, Key::DefaultRegion]);
     let region = match kind.region() {
         Some(region) if !(has_region_option && kind.is_directory()) => region,
-        _ => setting(Key::Region).or(setting(Key::DefaultRegion)).unwrap_or("us-east-1").to_owned(),
+        _ => settings.get(Key::Region).or(settings.get(Key::DefaultRegion)).unwrap_or("us-east-1").to_owned(),
     };
-    let custom = setting(Key::S3Endpoint).or(setting(Key::Endpoint)).map(|endpoint| endpoint.trim_end_matches('/'));
+    let custom =
+        settings.get(Key::S3Endpoint).or(settings.get(Key::Endpoint)).map(|endpoint| endpoint.trim_end_matches('/'));
     let endpoint = custom.map_or_else(|| format!("https://{}", kind.host(&region, hosts)), str::to_owned);
-    let bucket_url = url_of_bucket(&endpoint, kind, &own, &settings, &mount)?;
+    let bucket_url = url_of_bucket(&endpoint, kind, &settings, &mount)?;
     let (http, traffic) = mount.open()?;
-    let search = KeySearch::new(&mount, &settings, &region);
-    let search = KeySearch { own: &own, metadata_disabled, has_profile_option, is_fips: hosts.is_fips, ..search };
     let signer = V4Signer {
-        source: search.finish(profile)?,
+        source: find_keys(&mount, &settings, &region, profile)?,
         scheme: if kind.is_directory() { &AWS4_EXPRESS } else { &AWS4 },
         region: region.clone(),
         root: String::new(),
-        signs_content: !is_set(Key::UnsignedPayload),
+        signs_content: !settings.is_set(Key::UnsignedPayload),
         endpoint: endpoint.clone(),
         advice: &ADVICE,
     };
     let queue = queue_url.map(|url| Queue::new(url.expose(), &signer, &mount)).transpose()?;
     let of_bucket = |signer| ServiceClient::new(http.clone(), traffic.clone(), bucket_url.clone(), &ADVICE, signer);
     let mut sessions = None;
-    let signer: Option<Arc<dyn Signer>> = match (!is_set(Key::SkipSignature)).then_some(signer) {
+    let signer: Option<Arc<dyn Signer>> = match (!settings.is_set(Key::SkipSignature)).then_some(signer) {
         Some(own) if kind.is_directory() => Some(sessions.insert(Arc::new(SessionSigner::new(own, of_bucket))).clone()),
         signer if has_region_option || kind != BucketKind::General => signer.map(|signer| Arc::new(signer) as _),
         signer => Some(Arc::new(RegionFinder::new(signer, &region, custom.is_none().then(|| of_bucket(None))))),
     };
     let web = ServiceClient::new(http, traffic, endpoint, &ADVICE, signer);
-    let payer = payer(setting(Key::RequestPayer)).map_err(|reason| mount.invalid("aws_request_payer", reason))?;
+    let payer = payer(settings.get(Key::RequestPayer)).map_err(|reason| mount.invalid("aws_request_payer", reason))?;
     let part_digests = PartDigests::new(custom.is_none() && !kind.is_directory(), &bucket_url);
     let dialect = if kind.is_directory() { &dialect::EXPRESS } else { &dialect::S3 };
     let rules = if kind.is_directory() { dialect.rules } else { dialect::rules_at(custom) };
@@ -163,41 +150,24 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     Ok((S3 { queue, part_digests, sessions, ..S3::new(client, rules) }, mount.prefix.clone()))
 }
 
-/// Merges the options, the environment and the profile. Also returns which settings are options, and the profile that
-/// is to give the keys.
-fn read_settings(
-    mount: &mut MountConfig,
-    profile_options: [Option<Secret>; 3],
-) -> Result<(Merged, Vec<Key>, Option<Profile>)> {
-    let own = mount.options.iter().map(|(name, value)| Ok((option_key(name, value, mount)?, value.clone())));
-    let own: Settings = own.collect::<Result<_>>()?;
-    let is_option = profile_options[0].is_some();
-    check_options(&own, is_option, mount)?;
-    let own_keys: Vec<Key> = own.keys().copied().collect();
-    let (profile, is_named) = Profile::locate(profile_options);
-    let merged = merge(own, &environment().collect(), &profile, Naming { is_named, is_option });
-    let merged = merged.map_err(|reason| mount.invalid(PROFILE, reason))?;
-    if let Some(file) = &merged.ca_bundle {
-        mount.trust(CA_BUNDLE, file)?;
+/// Merges the options, the environment and the profile. Also returns the profile, if it is to give the keys.
+pub(super) fn read_settings(mount: &mut MountConfig) -> Result<(Settings, Option<Profile>)> {
+    let mut settings = with_variables(Settings::of(mount, |name| usual_name(name, mount))?, environment());
+    check_options(&settings)?;
+    let profile = merge(&mut settings).map_err(|reason| mount.invalid(PROFILE, reason))?;
+    if let Some(file) = settings.get("aws_ca_bundle") {
+        mount.trust("AWS_CA_BUNDLE", file)?;
     }
-    configure_connections(mount, &merged.settings);
-    check_companions(&own_keys, &merged.settings, mount)?;
-    let profile = merged.has_keys_of_profile.then_some(profile);
-    Ok((merged, own_keys, profile))
+    mount.configure(&settings);
+    check_companions(&settings)?;
+    Ok((settings, profile))
 }
 
-/// The URL of the bucket at an endpoint. `own` lists the settings that are options.
-fn url_of_bucket(
-    endpoint: &str,
-    kind: BucketKind<'_>,
-    own: &[Key],
-    settings: &Settings,
-    mount: &MountConfig,
-) -> Result<String> {
-    let is_set = |key: Key| settings.get(&key).is_some_and(|value| is_true(value.expose()));
+/// The URL of the bucket at an endpoint.
+fn url_of_bucket(endpoint: &str, kind: BucketKind<'_>, settings: &Settings, mount: &MountConfig) -> Result<String> {
     mount.check_endpoint("aws_endpoint", endpoint, "aws_allow_http")?;
-    let is_virtual_hosted = is_set(Key::VirtualHostedStyleRequest);
-    let is_own_endpoint = own.iter().any(|key| matches!(key, Key::S3Endpoint | Key::Endpoint));
+    let is_virtual_hosted = settings.is_set(Key::VirtualHostedStyleRequest);
+    let is_own_endpoint = settings.has_option(&[Key::S3Endpoint, Key::Endpoint]);
     let in_path = format!("{endpoint}/{}", mount.bucket);
     if is_address(endpoint) {
         let reason = "aws_endpoint is an IP address, which cannot be prefixed with a bucket; leave this option out";
@@ -231,83 +201,58 @@ pub(super) fn is_address(endpoint: &str) -> bool {
     url.is_some_and(|url| matches!(url.host(), Some(Host::Ipv4(_) | Host::Ipv6(_))))
 }
 
-/// Refuses options that would have no effect beside the others. `has_profile` tells whether an option names a profile.
-fn check_options(own: &Settings, has_profile: bool, mount: &MountConfig) -> Result<()> {
+/// Refuses options that would have no effect beside the others.
+fn check_options(settings: &Settings) -> Result<()> {
     const KEYS: &str = "aws_access_key_id";
     const TOKEN_FILE: &str = "aws_web_identity_token_file";
     const RELATIVE_URI: &str = "aws_container_credentials_relative_uri";
     const FULL_URI: &str = "aws_container_credentials_full_uri";
     const UNSIGNED: &str = "aws_skip_signature";
-    let options = own.iter().map(|(key, value)| (key.as_ref(), value));
-    let switches = [UNSIGNED, "aws_unsigned_payload", "aws_virtual_hosted_style_request", "aws_imdsv1_fallback"];
-    let given = GivenOptions::new(&mount.shown, options).with_switches(&switches)?;
-    given.check_exclusive(&[&[KEYS], &[TOKEN_FILE], &[RELATIVE_URI], &[FULL_URI], &[UNSIGNED]])?;
-    given.check_exclusive(&[&[UNSIGNED], &["aws_role_arn", "aws_role_session_name"]])?;
-    given.check_needs("aws_session_token", &[KEYS, "aws_secret_access_key"])?;
-    if !has_profile {
-        given.check_needs("aws_role_arn", &[KEYS, PROFILE, TOKEN_FILE, RELATIVE_URI, FULL_URI])?;
-    }
-    match (own.get(&Key::Endpoint), own.get(&Key::S3Endpoint)) {
-        (Some(one), Some(other)) if one.expose() != other.expose() => {
-            Err(mount.invalid("aws_endpoint", "aws_endpoint_url_s3 names another server; remove one of them"))
+    settings.check_switches(&[UNSIGNED, METADATA_DISABLED])?;
+    settings.check_switches(&[Key::UnsignedPayload, Key::VirtualHostedStyleRequest, Key::ImdsV1Fallback])?;
+    settings.check_exclusive(&[&[KEYS], &[TOKEN_FILE], &[RELATIVE_URI], &[FULL_URI], &[UNSIGNED]])?;
+    settings.check_exclusive(&[&[UNSIGNED], &["aws_role_arn", "aws_role_session_name"]])?;
+    settings.check_needs("aws_session_token", &[KEYS, "aws_secret_access_key"])?;
+    settings.check_needs("aws_role_arn", &[KEYS, PROFILE, TOKEN_FILE, RELATIVE_URI, FULL_URI])?;
+    match (settings.option(Key::Endpoint), settings.option(Key::S3Endpoint)) {
+        (Some(one), Some(other)) if one != other => {
+            Err(settings.invalid(Key::Endpoint, "aws_endpoint_url_s3 names another server; remove one of them"))
         }
         _ => Ok(()),
     }
 }
 
 /// Refuses an option that needs another setting, which the environment or a profile could have supplied.
-fn check_companions(own: &[Key], settings: &Settings, mount: &MountConfig) -> Result<()> {
+fn check_companions(settings: &Settings) -> Result<()> {
     const ROLE: &str = "it needs aws_role_arn, which is not set";
     const CONTAINER: &str = "it needs aws_container_credentials_relative_uri or aws_container_credentials_full_uri";
-    let has = |key: Key| settings.contains_key(&key);
+    let has = |key: Key| settings.get(key).is_some();
     // A role in the environment is assumed only with a token, and only if there are no keys.
-    let has_role = own.contains(&Key::RoleArn) || has(Key::WebIdentityTokenFile) && !has(Key::AccessKeyId);
+    let has_role = settings.has_option(&[Key::RoleArn]) || has(Key::WebIdentityTokenFile) && !has(Key::AccessKeyId);
     let has_container = has(Key::ContainerCredentialsRelativeUri) || has(Key::ContainerCredentialsFullUri);
     let needs =
         [(Key::RoleSessionName, has_role, ROLE), (Key::ContainerAuthorizationTokenFile, has_container, CONTAINER)];
-    match needs.into_iter().find(|(key, is_met, _)| own.contains(key) && !is_met) {
-        Some((key, _, reason)) => Err(mount.invalid(key.as_ref(), reason)),
+    match needs.into_iter().find(|(key, is_met, _)| settings.option(key).is_some() && !is_met) {
+        Some((key, _, reason)) => Err(settings.invalid(key, reason)),
         None => Ok(()),
     }
 }
 
-/// The source of the keys that a mount with only this profile and these other options would have.
-pub(super) fn keys_of(name: Option<&str>, own: Settings, ca_file: Option<&str>) -> Result<Arc<dyn AccessKeySource>> {
-    let mut mount = MountConfig::read("s3://any-bucket", &BTreeMap::new())?;
-    ca_file.map_or(Ok(()), |file| mount.trust(CA_BUNDLE, file))?;
-    let settings: Settings = from_environment(&own, name.is_some(), environment()).into_iter().chain(own).collect();
-    configure_connections(&mut mount, &settings);
-    let search = KeySearch::new(&mount, &settings, settings[&Key::Region].expose());
-    search.finish(name.map(|name| Profile::locate([Some(name.into()), None, None]).0))
-}
-
-fn configure_connections(mount: &mut MountConfig, settings: &Settings) {
-    for (key, value) in settings {
-        if let Key::Client(key) = key {
-            mount.configure(*key, value.expose());
-        }
-    }
-}
-
-fn option_key(name: &str, value: &Secret, mount: &MountConfig) -> Result<Key> {
-    let key = name.parse().map_err(|_| TrafficSettings::unknown_option(name, COMMON_OPTIONS, &mount.shown))?;
-    match key {
-        Key::Bucket => Err(mount.invalid(name, "the URI names the bucket; leave this option out")),
-        Key::S3Express => {
-            Err(mount.invalid(name, "a directory bucket is recognized by its name; leave this option out"))
-        }
-        key if is_unsupported(&key) => {
-            Err(mount.invalid(name, "this is not supported; use the bucket's own checksums"))
-        }
+fn usual_name(name: &str, mount: &MountConfig) -> Result<String> {
+    let reason = match name.parse() {
+        Err(_) if COMMON_OPTIONS.contains(&name) => return Ok(name.to_owned()),
+        Err(_) => return Err(TrafficSettings::unknown_option(name, COMMON_OPTIONS, &mount.shown)),
+        Ok(Key::Bucket) => "the URI names the bucket; leave this option out",
+        Ok(Key::S3Express) => "a directory bucket is recognized by its name; leave this option out",
+        // These would need further headers on each of our requests.
+        Ok(Key::Checksum | Key::Encryption(_)) => "this is not supported; use the bucket's own checksums",
         // Citius sends conditions in this way anyway.
-        Key::ConditionalPut if value.expose() == "etag" => Ok(key),
-        Key::ConditionalPut
-        | Key::CopyIfNotExists
-        | Key::DisableTagging
-        | Key::DisableBulkDelete
-        | Key::Client(ClientConfigKey::DefaultContentType) => Err(mount.invalid(name, NO_EFFECT)),
-        key => Ok(key),
-    }
+        Ok(Key::ConditionalPut) if mount.options[name].expose() != "etag" => NO_EFFECT,
+        Ok(Key::CopyIfNotExists | Key::DisableTagging | Key::DisableBulkDelete) => NO_EFFECT,
+        Ok(Key::Client(ClientConfigKey::DefaultContentType)) => NO_EFFECT,
+        Ok(key) => return Ok(key.as_ref().to_owned()),
+    };
+    Err(mount.invalid(name, reason))
 }
 
 #[cfg(test)]

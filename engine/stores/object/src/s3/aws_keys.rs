@@ -21,20 +21,22 @@ use tokio::time::Instant;
 use url::{Host, Url};
 
 use super::{
-    aws::{KEYS_ADVICE, METADATA_DISABLED, PROFILE, service_host},
-    aws_settings::{Settings, has_credentials, is_credential},
-    profile::{Profile, ProfileSettings},
+    aws::{KEYS_ADVICE, METADATA_DISABLED, service_host},
+    aws_settings::{CREDENTIALS, FIPS, with_variables},
+    profile::{PROFILE, Profile, ProfileSettings},
     signers::AccessKeySource,
     v4::AccessKeys,
 };
 use crate::{
     connect::{MountConfig, environment},
     key_file::CHECK_INTERVAL,
-    login::{Commands, HIDDEN_URL, Provider, RingCrypto, Sandbox, env_var, to_utc},
+    login::{Commands, HIDDEN_URL, Provider, RingCrypto, Sandbox, to_utc},
+    settings::Settings,
 };
-use citius_store_http::{CredentialCache, CredentialError, CredentialSource, IssuedCredential, is_true};
+use citius_store_http::{CredentialCache, CredentialError, CredentialSource, IssuedCredential, is_false, is_true};
 use citius_understore::{Result, Secret, shell_word};
 
+const KEYS: [Key; 3] = [Key::AccessKeyId, Key::SecretAccessKey, Key::Token];
 /// The credential endpoint of ECS. The path is in the container's environment.
 const ECS_ENDPOINT: &str = "http://169.254.170.2";
 /// Hosts besides this machine that may receive a token over plain HTTP: the credential endpoints of ECS and EKS.
@@ -51,17 +53,10 @@ const FILE_KEYS_LIFETIME: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 const ROTATION_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// The settings of a mount that decide on its keys.
-pub(super) struct KeySearch<'a> {
-    pub(super) settings: &'a Settings,
-    /// The settings that are options.
-    pub(super) own: &'a [Key],
-    /// The value of [`METADATA_DISABLED`].
-    pub(super) metadata_disabled: Option<Secret>,
-    pub(super) has_profile_option: bool,
-    pub(super) is_fips: bool,
-    pub(super) region: &'a str,
-    pub(super) mount: &'a MountConfig,
-    pub(super) sandbox: Sandbox,
+struct KeySearch<'a> {
+    settings: &'a Settings,
+    region: &'a str,
+    sandbox: Sandbox,
 }
 
 /// The login that gives the first keys.
@@ -136,90 +131,61 @@ fn login(provider: impl ProvideCredential<Credential = Credential>, kind: Kind, 
     Login { provider: Box::new(provider), kind, advice: advice.into() }
 }
 
-impl<'a> KeySearch<'a> {
-    /// A search in settings that are no options.
-    pub(super) fn new(mount: &'a MountConfig, settings: &'a Settings, region: &'a str) -> Self {
-        let (sandbox, metadata_disabled) = (Sandbox::new(mount, &KEYS_ADVICE), None);
-        Self {
-            settings,
-            own: &[],
-            metadata_disabled,
-            has_profile_option: false,
-            is_fips: false,
-            region,
-            mount,
-            sandbox,
+/// The source of the keys that sign requests. If an option names a role, other credentials serve only to assume it.
+pub(super) fn find_keys(
+    mount: &MountConfig,
+    settings: &Settings,
+    region: &str,
+    profile: Option<Profile>,
+) -> Result<Arc<dyn AccessKeySource>> {
+    let mut search = KeySearch { settings, region, sandbox: Sandbox::new(mount, &KEYS_ADVICE) };
+    let mut role = settings.option(Key::RoleArn).filter(|arn| !arn.is_empty()).map(str::to_owned);
+    let session = settings.given(Key::RoleSessionName).unwrap_or(SESSION_NAME).to_owned();
+    let is_login = |key: &Key| *key != Key::RoleArn && settings.get(key).is_some_and(|value| !is_false(value));
+    let mut roles = Vec::new();
+    let login = if let Some(keys) = AccessKeys::in_settings(settings, &KEYS)? {
+        if role.is_none() {
+            return Ok(Arc::new(Arc::new(keys)));
         }
+        login(keys.provider(), Kind::Other, "")
+    } else if let Some(profile) = profile.filter(|_| !CREDENTIALS.iter().any(is_login)) {
+        search.follow(profile, &mut roles).map_err(|reason| mount.invalid(PROFILE, reason))?
+    } else if let Some(file) = settings.given(Key::WebIdentityTokenFile) {
+        let missing = || mount.invalid("aws_role_arn", "it is not set, but aws_web_identity_token_file is; set both");
+        // This login assumes the role itself.
+        role = None;
+        search.web_identity(settings.given(Key::RoleArn).ok_or_else(missing)?, file, &session)
+    } else {
+        search.last_resort().map_err(|reason| mount.invalid("aws_container_credentials_full_uri", reason))?
+    };
+    let advice = "check aws_role_arn, and that the mount's other credentials may assume it (sts:AssumeRole)".into();
+    roles.extend(role.map(|arn| Role { arn, session, external_id: None, duration_s: ROLE_DURATION_S, advice }));
+    let sts_endpoint = search.sts_endpoint();
+    if login.kind == Kind::Sts || !roles.is_empty() {
+        mount.check_endpoint("aws_endpoint_url_sts", &sts_endpoint, "aws_allow_http")?;
     }
+    let (sandbox, region) = (Arc::new(search.sandbox), region.to_owned());
+    let is_file = login.kind == Kind::File && roles.is_empty();
+    let keys =
+        CredentialCache::new(AwsKeys { sandbox, login, roles, sts_endpoint, region, rotation: Mutex::default() });
+    Ok(if is_file { Arc::new(FileKeys(keys)) } else { Arc::new(keys) })
+}
 
-    /// The source of the keys that sign requests. If an option names a role, other credentials serve only to assume it.
-    pub(super) fn finish(mut self, profile: Option<Profile>) -> Result<Arc<dyn AccessKeySource>> {
-        let (settings, mount) = (self.settings, self.mount);
-        let mut role = self.setting(Key::RoleArn).filter(|_| self.own.contains(&Key::RoleArn));
-        let session = self.setting(Key::RoleSessionName).unwrap_or_else(|| SESSION_NAME.to_owned());
-        let mut others = settings.clone();
-        others.remove(&Key::RoleArn);
-        let mut roles = Vec::new();
-        let login = if let Some(keys) = self.keys_in(settings)? {
-            if role.is_none() {
-                return Ok(Arc::new(Arc::new(keys)));
-            }
-            login(keys.provider(), Kind::Other, "")
-        } else if let Some(profile) = profile.filter(|_| !has_credentials(&others)) {
-            self.follow(profile, &mut roles).map_err(|reason| mount.invalid(PROFILE, reason))?
-        } else if let Some(file) = self.setting(Key::WebIdentityTokenFile) {
-            let missing =
-                || mount.invalid("aws_role_arn", "it is not set, but aws_web_identity_token_file is; set both");
-            // This login assumes the role itself.
-            role = None;
-            self.web_identity(&self.setting(Key::RoleArn).ok_or_else(missing)?, &file, &session)
-        } else {
-            self.last_resort().map_err(|reason| mount.invalid("aws_container_credentials_full_uri", reason))?
-        };
-        let advice = "check aws_role_arn, and that the mount's other credentials may assume it (sts:AssumeRole)".into();
-        roles.extend(role.map(|arn| Role { arn, session, external_id: None, duration_s: ROLE_DURATION_S, advice }));
-        let sts_endpoint = self.sts_endpoint();
-        if login.kind == Kind::Sts || !roles.is_empty() {
-            mount.check_endpoint("aws_endpoint_url_sts", &sts_endpoint, "aws_allow_http")?;
-        }
-        let (sandbox, region) = (Arc::new(self.sandbox), self.region.to_owned());
-        let is_file = login.kind == Kind::File && roles.is_empty();
-        let keys =
-            CredentialCache::new(AwsKeys { sandbox, login, roles, sts_endpoint, region, rotation: Mutex::default() });
-        Ok(if is_file { Arc::new(FileKeys(keys)) } else { Arc::new(keys) })
-    }
-
-    fn setting(&self, key: Key) -> Option<String> {
-        self.settings.get(&key).map(|value| value.expose().to_owned()).filter(|value| !value.is_empty())
-    }
-
+impl KeySearch<'_> {
     /// In GovCloud, the usual host is the one for FIPS. Source: botocore's endpoint rules.
     fn sts_endpoint(&self) -> String {
-        let service = if self.is_fips && !self.region.starts_with("us-gov-") { "sts-fips" } else { "sts" };
-        self.setting(Key::StsEndpoint).unwrap_or_else(|| format!("https://{}", service_host(service, self.region)))
+        let service =
+            if self.settings.is_set(FIPS) && !self.region.starts_with("us-gov-") { "sts-fips" } else { "sts" };
+        let usual = || format!("https://{}", service_host(service, self.region));
+        self.settings.given(Key::StsEndpoint).map_or_else(usual, str::to_owned)
     }
 
     /// The logins that follow those of the profile.
     fn last_resort(&mut self) -> Result<Login, String> {
-        match if self.own.iter().any(is_credential) { None } else { Profile::of_boto2() } {
+        match if self.settings.has_option(&CREDENTIALS) { None } else { Profile::of_boto2() } {
             Some(boto) => Ok(login(boto, Kind::File, "check the keys in ~/.boto, /etc/boto.cfg or BOTO_CONFIG")),
             None => Ok(self.container(self.settings)?.unwrap_or_else(|| self.machine())),
         }
-    }
-
-    fn keys_in(&self, settings: &Settings) -> Result<Option<AccessKeys>> {
-        let keys = [Key::AccessKeyId, Key::SecretAccessKey, Key::Token];
-        let (given, missing) = match AccessKeys::of(keys.map(|key| settings.get(&key).map(Secret::expose))) {
-            Ok(found) => return Ok(found),
-            Err(missing) => (keys[1 - missing], keys[missing]),
-        };
-        let mistake = if self.own.contains(&given) {
-            format!("it is not set, but the option {} is", given.as_ref())
-        } else {
-            let [set, unset] = [given, missing].map(|key| key.as_ref().to_ascii_uppercase());
-            format!("the environment variable {set} is set, but {unset} is not")
-        };
-        Err(self.mount.invalid(missing.as_ref(), format!("{mistake}; set both or neither")))
     }
 
     /// Follows `source_profile` to a profile with a login, and collects the roles on the way. An error names the
@@ -255,7 +221,11 @@ impl<'a> KeySearch<'a> {
                 return Err(failed(format!("source_profile leads in a circle or through more than {ROLES_MAX} roles")));
             }
             if found.get("mfa_serial").is_some() {
-                return Err(failed("mfa_serial needs a person to enter a code; use credential_process".to_owned()));
+                return Err(failed(format!(
+                    "mfa_serial needs a code, which a server cannot ask for; run `aws configure export-credentials \
+                     --profile {}` and give the mount those keys, or use a credential_process that needs no input",
+                    shell_word(&name)
+                )));
             }
             let duration_s = found.get("duration_seconds").map_or(Ok(ROLE_DURATION_S), str::parse);
             let duration_s = duration_s.map_err(|_| failed("duration_seconds is not a number".to_owned()))?;
@@ -270,11 +240,10 @@ impl<'a> KeySearch<'a> {
     }
 
     fn credential_source(&mut self, source: Option<&str>) -> Result<Login, String> {
-        let variables = environment().filter(|(name, _)| name.starts_with("aws_"));
-        let variables = variables.filter_map(|(name, value)| Some((name.parse().ok()?, value))).collect();
+        let variables = with_variables(Settings::default(), environment());
         let found = match source {
             Some("Environment") => {
-                let keys = self.keys_in(&variables).map_err(|error| error.to_string())?;
+                let keys = AccessKeys::in_settings(&variables, &KEYS).map_err(|error| error.to_string())?;
                 keys.map(|keys| login(keys.provider(), Kind::Other, ""))
             }
             Some("EcsContainer") => self.container(&variables)?,
@@ -318,7 +287,7 @@ impl<'a> KeySearch<'a> {
             self.command(profile, command, "credential_process", advice)
         } else if names_source(found) {
             Err("it names the source of a role; add role_arn".to_owned())
-        } else if is_first && !self.has_profile_option {
+        } else if is_first && self.settings.option(PROFILE).is_none() {
             // As in boto3, a profile in `AWS_PROFILE` may hold only other settings.
             self.last_resort()
         } else {
@@ -348,8 +317,8 @@ impl<'a> KeySearch<'a> {
     }
 
     fn container(&mut self, settings: &Settings) -> Result<Option<Login>, String> {
-        let setting = |key| settings.get(&key).map(Secret::expose);
-        let url = match (setting(Key::ContainerCredentialsRelativeUri), setting(Key::ContainerCredentialsFullUri)) {
+        let relative = settings.get(Key::ContainerCredentialsRelativeUri);
+        let url = match (relative, settings.get(Key::ContainerCredentialsFullUri)) {
             (Some(path), _) => format!("{ECS_ENDPOINT}{path}"),
             (None, Some(uri)) => uri.to_owned(),
             (None, None) => return Ok(None),
@@ -359,7 +328,7 @@ impl<'a> KeySearch<'a> {
         self.sandbox.secret_url = Some(Secret::new(url));
         self.sandbox.inherit(&["AWS_CONTAINER_AUTHORIZATION_TOKEN"]);
         let mut provider = ECSCredentialProvider::new().with_endpoint(HIDDEN_URL);
-        if let Some(file) = setting(Key::ContainerAuthorizationTokenFile) {
+        if let Some(file) = settings.get(Key::ContainerAuthorizationTokenFile) {
             provider = provider.with_auth_token_file(file);
         }
         let advice = "check the values of AWS_CONTAINER_CREDENTIALS_RELATIVE_URI, or AWS_CONTAINER_CREDENTIALS_FULL_URI \
@@ -367,36 +336,27 @@ impl<'a> KeySearch<'a> {
         Ok(Some(login(provider, Kind::Other, advice)))
     }
 
-    /// The role of the EC2 instance. Options override variables.
+    /// The role of the EC2 instance. The library evaluates its variables.
     fn machine(&mut self) -> Login {
-        const VARIABLE: &str = "AWS_EC2_METADATA_DISABLED";
-        let is_set = |name| env_var(name).is_some_and(|value| is_true(value.trim()));
-        let option = self.metadata_disabled.as_ref().map(|value| is_true(value.expose()));
-        if option.unwrap_or_else(|| is_set(VARIABLE)) {
-            self.sandbox.variables.insert(VARIABLE, Secret::new("true"));
-            let by = if option.is_some() { METADATA_DISABLED } else { VARIABLE };
-            let advice =
-                format!("the EC2 metadata service is disabled by {by}, and no other source of keys is configured");
-            return login(IMDSv2CredentialProvider::new(), Kind::Machine, advice);
-        }
-        self.sandbox.inherit(&["AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE"]);
-        let mut provider = IMDSv2CredentialProvider::new();
-        if let Some(server) =
-            self.setting(Key::MetadataEndpoint).or_else(|| env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT"))
-        {
-            provider = provider.with_endpoint(server.trim_end_matches('/'));
-        }
-        if self
-            .setting(Key::ImdsV1Fallback)
-            .map_or_else(|| !is_set("AWS_EC2_METADATA_V1_DISABLED"), |set| is_true(&set))
-        {
-            provider = provider.with_imdsv1_fallback();
-        }
-        login(
-            provider,
-            Kind::Machine,
-            "no other source of keys is configured: give the machine a role, or set access keys",
-        )
+        let settings = self.settings;
+        let server = settings.given(Key::MetadataEndpoint).or(settings.get("aws_ec2_metadata_service_endpoint"));
+        let is_disabled = settings.is_set(METADATA_DISABLED);
+        let variables = [
+            ("AWS_EC2_METADATA_DISABLED", is_disabled.then_some("true")),
+            ("AWS_EC2_METADATA_SERVICE_ENDPOINT", server.map(|url| url.trim_end_matches('/'))),
+            ("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE", settings.get("aws_ec2_metadata_service_endpoint_mode")),
+        ];
+        self.sandbox.set(variables);
+        let has_v1 = (settings.given(Key::ImdsV1Fallback))
+            .map_or_else(|| !settings.is_set("aws_ec2_metadata_v1_disabled"), is_true);
+        let provider = IMDSv2CredentialProvider::new();
+        let advice = if is_disabled {
+            let by = settings.option(METADATA_DISABLED).map_or("AWS_EC2_METADATA_DISABLED", |_| METADATA_DISABLED);
+            &format!("the EC2 metadata service is disabled by {by}, and no other source of keys is configured")
+        } else {
+            "no other source of keys is configured: give the machine a role, or set access keys"
+        };
+        login(if has_v1 { provider.with_imdsv1_fallback() } else { provider }, Kind::Machine, advice)
     }
 }
 
@@ -534,12 +494,14 @@ mod tests {
     use super::*;
     use crate::options;
 
-    const KEYS: &str = "aws_access_key_id = i\naws_secret_access_key = s\n";
+    const PAIR: &str = "aws_access_key_id = i\naws_secret_access_key = s\n";
 
-    fn with_search<T>(settings: &Settings, own: &[Key], run: impl FnOnce(KeySearch<'_>) -> T) -> T {
-        let mount = MountConfig::read("s3://b", &options(&[])).unwrap();
-        let metadata_disabled = Some(Secret::new("true"));
-        run(KeySearch { own, metadata_disabled, has_profile_option: true, ..KeySearch::new(&mount, settings, "r") })
+    fn mount() -> MountConfig {
+        MountConfig::read("s3://b", &options(&[])).unwrap()
+    }
+
+    fn search<'a>(settings: &'a Settings, region: &'a str) -> KeySearch<'a> {
+        KeySearch { settings, region, sandbox: Sandbox::new(&mount(), &KEYS_ADVICE) }
     }
 
     /// Parses `text` as AWS profiles, and returns the roles that the profile named `0` assumes, in order.
@@ -549,7 +511,7 @@ mod tests {
         std::fs::write(&credentials, text).unwrap();
         let profile = Profile { name: "0".to_owned(), credentials, config, can_run_commands: false };
         let mut roles = Vec::new();
-        with_search(&Settings::new(), &[], |mut search| search.follow(profile, &mut roles))?;
+        search(&Settings::with(&[(METADATA_DISABLED, "true")]), "r").follow(profile, &mut roles)?;
         Ok(roles.into_iter().map(|role| role.arn).collect())
     }
 
@@ -561,7 +523,7 @@ mod tests {
     fn length_of_chain_is_bounded() {
         let chain = |count: usize| {
             let links: String = (0..count).map(|index| link(index, index + 1)).collect();
-            roles(&format!("{links}[{count}]\n{KEYS}"))
+            roles(&format!("{links}[{count}]\n{PAIR}"))
         };
         assert_eq!(chain(2).unwrap(), ["r1", "r0"]);
         assert_eq!(chain(ROLES_MAX).unwrap().len(), ROLES_MAX);
@@ -571,9 +533,9 @@ mod tests {
 
     #[test]
     fn keys_end_the_chain() {
-        assert_eq!(roles(&(link(0, 0) + KEYS)).unwrap(), ["r0"]);
-        assert_eq!(roles(&(link(0, 1) + &link(1, 2) + KEYS)).unwrap(), ["r0"]);
-        assert_eq!(roles(&(link(0, 1) + KEYS + "\n[1]\n" + KEYS)).unwrap(), ["r0"], "the first profile's role counts");
+        assert_eq!(roles(&(link(0, 0) + PAIR)).unwrap(), ["r0"]);
+        assert_eq!(roles(&(link(0, 1) + &link(1, 2) + PAIR)).unwrap(), ["r0"]);
+        assert_eq!(roles(&(link(0, 1) + PAIR + "\n[1]\n" + PAIR)).unwrap(), ["r0"], "the first profile's role counts");
     }
 
     #[test]
@@ -581,6 +543,7 @@ mod tests {
         for (rest, expected) in [
             ("", "\"1\": it does not exist"),
             ("mfa_serial = m", "\"0\": mfa_serial"),
+            ("mfa_serial = m", "run `aws configure export-credentials --profile 0`"),
             ("duration_seconds = 1h", "\"0\": duration_seconds"),
             ("[1]\nrole_arn = r\ncredential_source = Moon", "a valid credential_source"),
             ("[1]\nrole_arn = r\nsso_session = s", "add source_profile"),
@@ -600,11 +563,11 @@ mod tests {
     /// Regression test: these errors named only options, even if the keys came from the environment.
     #[test]
     fn errors_about_keys_name_options_or_variables() {
-        let settings = Settings::from([(Key::AccessKeyId, Secret::new("id"))]);
-        let refused = |own| with_search(&settings, own, |search| search.keys_in(&settings).unwrap_err().to_string());
-        let error = refused(&[]);
+        let refused = |settings| AccessKeys::in_settings(&settings, &KEYS).unwrap_err().to_string();
+        let id = [("aws_access_key_id", "id")];
+        let error = refused(with_variables(Settings::default(), options(&id)));
         assert!(error.contains("variable AWS_ACCESS_KEY_ID is set, but AWS_SECRET_ACCESS_KEY is not"), "{error}");
-        let error = refused(&[Key::AccessKeyId]);
+        let error = refused(Settings::with(&id));
         assert!(error.contains("the option aws_access_key_id is") && !error.contains("AWS_"), "{error}");
     }
 
@@ -618,7 +581,7 @@ mod tests {
             |id| std::fs::write(&file, format!("[0]\naws_access_key_id={id}\naws_secret_access_key=s")).unwrap();
         write("first");
         let profile = Profile { name: "0".to_owned(), credentials: file.clone(), config, can_run_commands: false };
-        let source = with_search(&Settings::new(), &[], |search| search.finish(Some(profile))).unwrap();
+        let source = find_keys(&mount(), &Settings::default(), "r", Some(profile)).unwrap();
         // The first call starts the check, and the paused clock waits for it.
         let later = async |time| {
             tokio::time::sleep(time).await;
@@ -645,9 +608,8 @@ mod tests {
 
     #[test]
     fn sts_has_hosts_for_fips() {
-        let host = |is_fips, region| {
-            with_search(&Settings::new(), &[], |search| KeySearch { is_fips, region, ..search }.sts_endpoint())
-        };
+        let host =
+            |is_fips: bool, region| search(&Settings::with(&[(FIPS, &is_fips.to_string())]), region).sts_endpoint();
         assert_eq!(host(false, "us-east-2"), "https://sts.us-east-2.amazonaws.com");
         assert_eq!(host(true, "us-east-2"), "https://sts-fips.us-east-2.amazonaws.com");
         assert_eq!(host(true, "us-gov-west-1"), "https://sts.us-gov-west-1.amazonaws.com");

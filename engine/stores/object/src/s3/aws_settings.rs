@@ -13,184 +13,140 @@
 //!
 //! Sources: botocore, `create_credential_resolver` and `ConfiguredEndpointProvider`.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use object_store::{aws::AmazonS3ConfigKey as Key, client::ClientConfigKey};
 
 use super::{
     aws_keys::{assumes_role, names_source},
-    bucket_kind::Hosts,
-    profile::{Profile, ProfileSettings},
+    profile::{PROFILE, Profile, ProfileSettings},
 };
-use citius_store_http::{is_false, is_true};
+use crate::{connect::with_usual_names, settings::Settings};
 use citius_understore::Secret;
 
-pub(super) type Settings = HashMap<Key, Secret>;
+pub(super) const FIPS: &str = "aws_use_fips_endpoint";
+/// The settings that say how to authenticate.
+pub(super) const CREDENTIALS: [Key; 8] = [
+    Key::AccessKeyId,
+    Key::SecretAccessKey,
+    Key::Token,
+    Key::WebIdentityTokenFile,
+    Key::RoleArn,
+    Key::ContainerCredentialsRelativeUri,
+    Key::ContainerCredentialsFullUri,
+    Key::SkipSignature,
+];
+/// The settings that give access keys, or make them unnecessary.
+const FIXED_KEYS: [Key; 3] = [Key::AccessKeyId, Key::SecretAccessKey, Key::SkipSignature];
+/// The settings of a profile that are variables too, after `AWS_`.
+const OF_PROFILE: [&str; 7] = [
+    "ca_bundle",
+    "use_fips_endpoint",
+    "use_dualstack_endpoint",
+    "ignore_configured_endpoint_urls",
+    "ec2_metadata_service_endpoint",
+    "ec2_metadata_service_endpoint_mode",
+    "ec2_metadata_v1_disabled",
+];
 
-/// The settings of a mount from all sources.
-pub(super) struct Merged {
-    pub(super) settings: Settings,
-    pub(super) has_keys_of_profile: bool,
-    pub(super) hosts: Hosts,
-    /// A file of further certificate authorities.
-    pub(super) ca_bundle: Option<String>,
+/// Adds Amazon's variables to the settings. `AWS_ENDPOINT` is not boto3's, and counts after `AWS_ENDPOINT_URL`.
+pub(super) fn with_variables(mut settings: Settings, variables: BTreeMap<String, Secret>) -> Settings {
+    settings.inherit(variables.get("aws_endpoint_url").map(|url| (Key::Endpoint, url.clone())));
+    settings.inherit(with_usual_names::<Key>("aws_", variables));
+    settings.inherit(settings.get("aws_security_token").map(|token| (Key::Token, token.into())));
+    settings
 }
 
-/// Whether a profile was named at all, and whether by an option.
-#[derive(Clone, Copy)]
-pub(super) struct Naming {
-    pub(super) is_named: bool,
-    pub(super) is_option: bool,
-}
-
-/// `variables` have their names in lower case. The error is about the profile.
-pub(super) fn merge(
-    own: Settings,
-    variables: &HashMap<String, Secret>,
-    profile: &Profile,
-    naming: Naming,
-) -> Result<Merged, String> {
-    let mut settings = from_environment(&own, naming.is_option, variables.clone().into_iter());
-    let is_ignored = !naming.is_option && has_credentials(&own);
-    let found = if is_ignored { None } else { read(profile, naming, &settings)? };
-    let has_keys_of_profile = found.as_ref().is_some_and(|found| gives_keys(found, naming, &settings));
-    if has_keys_of_profile {
-        settings.retain(|key, _| !is_credential(key));
+/// Adds the profile to the options and variables. Returns it if it is to give the keys. The error is about the profile.
+pub(super) fn merge(settings: &mut Settings) -> Result<Option<Profile>, String> {
+    let has_profile_option = settings.option(PROFILE).is_some();
+    let has_own_keys = settings.has_option(&CREDENTIALS);
+    if has_profile_option || has_own_keys {
+        settings.forget(&CREDENTIALS);
     }
-    let has_own_endpoint = own.keys().any(|key| matches!(key, Key::Endpoint | Key::S3Endpoint));
+    let of_endpoint = [Key::VirtualHostedStyleRequest, Key::Client(ClientConfigKey::AllowHttp)];
+    let has_own_endpoint = settings.keep_apart(&[Key::Endpoint, Key::S3Endpoint], &of_endpoint);
+    settings.keep_apart(&[Key::DefaultRegion], &[Key::Region]);
+    let (profile, is_named) = Profile::locate(settings);
+    let found = if has_own_keys && !has_profile_option { None } else { read(&profile, is_named, settings)? };
+    let has_keys_of_profile = found.as_ref().is_some_and(|found| gives_keys(found, is_named, settings));
+    if has_keys_of_profile {
+        settings.forget(&CREDENTIALS);
+    }
     let found = found.filter(|_| has_keys_of_profile || !has_own_endpoint);
-    let of_profile = |name: &str| found.as_ref()?.get(name);
-    let variable = |name: &str| variables.get(&format!("aws_{name}")).map(Secret::expose);
-    let is_set = |name| variable(name).or_else(|| of_profile(name)).is_some_and(is_true);
+    let of_profile = |name: &str| found.as_ref()?.get(name).map(Secret::new);
+    settings.inherit(OF_PROFILE.iter().filter_map(|name| Some((format!("aws_{name}"), of_profile(name)?))));
     let mut defaults = Vec::new();
-    if is_set("ignore_configured_endpoint_urls") {
-        settings.retain(|key, _| !matches!(key, Key::Endpoint | Key::S3Endpoint | Key::StsEndpoint));
+    if settings.is_set("aws_ignore_configured_endpoint_urls") {
+        settings.forget(&[Key::Endpoint, Key::S3Endpoint, Key::StsEndpoint]);
     } else {
         let general = |url| Option::filter(url, |_| !has_own_endpoint);
-        let sts = general(variable("endpoint_url")).or(of_profile("sts.endpoint_url"));
+        let sts = general(settings.get("aws_endpoint_url").map(Secret::new)).or(of_profile("sts.endpoint_url"));
         defaults.push((Key::StsEndpoint, sts.or(general(of_profile("endpoint_url")))));
         defaults.push((Key::Endpoint, of_profile("s3.endpoint_url").or(of_profile("endpoint_url"))));
     }
-    settings.extend(own);
-    if !settings.contains_key(&Key::DefaultRegion) {
-        defaults.push((Key::Region, of_profile("region")));
-    }
-    let hosts = Hosts { is_fips: is_set("use_fips_endpoint"), is_dual_stack: is_set("use_dualstack_endpoint") };
+    defaults.push((Key::DefaultRegion, of_profile("region")));
     // The hosts for FIPS take no bucket in the path.
-    let is_virtual =
-        hosts.is_fips || found.as_ref().and_then(|found| found.own.nested("s3", "addressing_style")) == Some("virtual");
-    defaults.push((Key::VirtualHostedStyleRequest, (is_virtual && !has_own_endpoint).then_some("true")));
+    let style = found.as_ref().and_then(|found| found.own.nested("s3", "addressing_style"));
+    let is_virtual = settings.is_set(FIPS) || style == Some("virtual");
+    defaults.push((Key::VirtualHostedStyleRequest, (is_virtual && !has_own_endpoint).then(|| "true".into())));
     let has_token = of_profile("web_identity_token_file").is_some();
     if has_keys_of_profile && has_token && of_profile("aws_access_key_id").is_none() {
         defaults.push((Key::WebIdentityTokenFile, of_profile("web_identity_token_file")));
         defaults
             .extend([(Key::RoleArn, of_profile("role_arn")), (Key::RoleSessionName, of_profile("role_session_name"))]);
     }
-    for (key, value) in defaults.into_iter().filter_map(|(key, value)| Some((key, value?))) {
-        settings.entry(key).or_insert_with(|| Secret::new(value));
-    }
-    let ca_bundle = variable("ca_bundle").or(of_profile("ca_bundle")).map(str::to_owned);
-    Ok(Merged { settings, has_keys_of_profile, hosts, ca_bundle })
+    settings.inherit(defaults.into_iter().filter_map(|(key, value)| Some((key, value?))));
+    Ok(has_keys_of_profile.then_some(profile))
 }
 
-/// Reads the profile. A mistake in its files is ignored if `inherited`, the environment, is sure to give the keys.
-fn read(profile: &Profile, naming: Naming, inherited: &Settings) -> Result<Option<ProfileSettings>, String> {
+/// Reads the profile. A mistake in its files is ignored if the environment is sure to give the keys.
+fn read(profile: &Profile, is_named: bool, settings: &Settings) -> Result<Option<ProfileSettings>, String> {
     let Profile { name, credentials, config, .. } = profile;
     let (credentials, config) = (credentials.display(), config.display());
     match profile.read() {
         Ok(found) if found.is_there => Ok(Some(found)),
-        _ if has_fixed_keys(inherited) => Ok(None),
-        Ok(_) if naming.is_named => {
+        _ if settings.inherits(&FIXED_KEYS) => Ok(None),
+        Ok(_) if is_named => {
             Err(format!("neither {credentials} nor {config} has a profile \"{name}\"; name an existing one"))
         }
-        Err(reason) if naming.is_named || !has_credentials(inherited) => Err(reason),
+        Err(reason) if is_named || !settings.inherits(&CREDENTIALS) => Err(reason),
         _ => Ok(None),
     }
 }
 
-/// Whether the profile comes before `inherited`, the environment.
-fn gives_keys(found: &ProfileSettings, naming: Naming, inherited: &Settings) -> bool {
-    if has_fixed_keys(inherited) {
+/// Whether the profile comes before the environment.
+fn gives_keys(found: &ProfileSettings, is_named: bool, settings: &Settings) -> bool {
+    if settings.inherits(&FIXED_KEYS) {
         false
-    } else if inherited.contains_key(&Key::WebIdentityTokenFile) {
+    } else if settings.inherits(&[Key::WebIdentityTokenFile]) {
         assumes_role(found)
     } else {
-        names_source(found) || found.keys() != Ok(None) || naming.is_named && !has_credentials(inherited)
+        names_source(found) || found.keys() != Ok(None) || is_named && !settings.inherits(&CREDENTIALS)
     }
-}
-
-/// Whether the settings have access keys, or need none.
-fn has_fixed_keys(settings: &Settings) -> bool {
-    let is_fixed = |key: &Key| matches!(key, Key::AccessKeyId | Key::SecretAccessKey | Key::SkipSignature);
-    settings.iter().any(|(key, value)| is_fixed(key) && !is_false(value.expose()))
-}
-
-/// Reads settings from the environment. Its access keys are used only if the options name no keys or profile, and its
-/// endpoint only if the options name none. Mixing the two sources would fail: a session token from the environment
-/// would not match the keys in the options, and neither would another program's endpoint.
-pub(super) fn from_environment(
-    settings: &Settings,
-    has_profile: bool,
-    variables: impl Iterator<Item = (String, Secret)>,
-) -> Settings {
-    let own_keys = has_profile || has_credentials(settings);
-    let own_endpoint = settings.keys().any(|key| matches!(key, Key::Endpoint | Key::S3Endpoint));
-    variables
-        .filter(|(name, _)| name.starts_with("aws_"))
-        .filter_map(|(name, value)| Some((name.parse().ok()?, value)))
-        .filter(|(key, _)| !matches!(key, Key::Bucket) && !is_unsupported(key))
-        .filter(|(key, _)| !(*key == Key::Region && settings.contains_key(&Key::DefaultRegion)))
-        .filter(|(key, _)| !(own_keys && is_credential(key) || own_endpoint && is_endpoint(key)))
-        .collect()
-}
-
-/// Settings that would need additional headers on each of our requests, which we do not send. Encryption is taken only
-/// from options, so that all servers write alike.
-pub(super) fn is_unsupported(key: &Key) -> bool {
-    matches!(key, Key::S3Express | Key::Checksum | Key::Encryption(_))
-}
-
-/// Whether the settings say how to authenticate.
-pub(super) fn has_credentials(settings: &Settings) -> bool {
-    settings.iter().any(|(key, value)| is_credential(key) && !is_false(value.expose()))
-}
-
-pub(super) fn is_credential(key: &Key) -> bool {
-    matches!(
-        key,
-        Key::AccessKeyId
-            | Key::SecretAccessKey
-            | Key::Token
-            | Key::WebIdentityTokenFile
-            | Key::RoleArn
-            | Key::ContainerCredentialsRelativeUri
-            | Key::ContainerCredentialsFullUri
-            | Key::SkipSignature
-    )
-}
-
-/// Whether a setting describes the endpoint. These settings are taken from the environment all together or not at all.
-fn is_endpoint(key: &Key) -> bool {
-    matches!(
-        key,
-        Key::Endpoint | Key::S3Endpoint | Key::VirtualHostedStyleRequest | Key::Client(ClientConfigKey::AllowHttp)
-    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        options,
+        s3::profile::{CONFIG_FILE, CREDENTIALS_FILE},
+    };
 
     const KEYS: &str = "aws_access_key_id = id\naws_secret_access_key = s";
     const OWN_KEYS: (&str, &str) = ("aws_access_key_id", "id");
 
-    fn merged(variables: &[(&str, &str)], default_profile: &str) -> Merged {
+    /// Also returns whether the profile gives the keys.
+    fn merged(own: &[(&str, &str)], variables: &[(&str, &str)], default_profile: &str) -> (Settings, bool) {
         let folder = tempfile::tempdir().unwrap();
-        let [credentials, config] = ["credentials", "config"].map(|name| folder.path().join(name));
+        let [credentials, config] =
+            ["credentials", "config"].map(|name| folder.path().join(name).display().to_string());
         std::fs::write(&config, format!("[default]\n{default_profile}\n")).unwrap();
-        let profile = Profile { name: "default".to_owned(), credentials, config, can_run_commands: false };
-        let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), Secret::new(*value))).collect();
-        merge(Settings::new(), &variables, &profile, Naming { is_named: false, is_option: false }).unwrap()
+        let variables = options(&[variables, &[(CREDENTIALS_FILE, &*credentials), (CONFIG_FILE, &*config)]].concat());
+        let mut settings = with_variables(Settings::with(own), variables);
+        let has_keys_of_profile = merge(&mut settings).unwrap().is_some();
+        (settings, has_keys_of_profile)
     }
 
     #[test]
@@ -201,18 +157,18 @@ mod tests {
             (KEYS, [false, false, true]),
             ("region = r", [false, false, false]),
         ] {
-            let found = sources.map(|source| merged(&[source], profile));
-            assert_eq!(found.each_ref().map(|merged| merged.has_keys_of_profile), expected, "{profile}");
-            assert!(found.iter().all(|merged| has_credentials(&merged.settings) != merged.has_keys_of_profile));
+            let found = sources.map(|source| merged(&[], &[source], profile));
+            assert_eq!(found.each_ref().map(|(_, of_profile)| *of_profile), expected, "{profile}");
+            assert!(found.iter().all(|(settings, of_profile)| settings.inherits(&CREDENTIALS) != *of_profile));
         }
     }
 
     #[test]
     fn endpoints_are_looked_up_apart_from_the_keys() {
         let servers = |variable, profile| {
-            let settings = merged(&[OWN_KEYS, variable], profile).settings;
+            let settings = merged(&[], &[OWN_KEYS, variable], profile).0;
             [Key::Endpoint, Key::StsEndpoint, Key::VirtualHostedStyleRequest]
-                .map(|key| settings.get(&key).map_or("", Secret::expose).to_owned())
+                .map(|key| settings.get(key).unwrap_or_default().to_owned())
         };
         assert_eq!(servers(OWN_KEYS, "endpoint_url: p\ns3 =\n  addressing_style = virtual"), ["p", "p", "true"]);
         assert_eq!(servers(("aws_endpoint_url", "e"), "endpoint_url = p"), ["e", "e", ""]);
@@ -220,6 +176,8 @@ mod tests {
             servers(("aws_endpoint_url", "e"), "endpoint_url = p\nignore_configured_endpoint_urls = true"),
             [""; 3]
         );
+        let both = [("aws_endpoint", "other"), ("aws_endpoint_url", "e")];
+        assert_eq!(merged(&[], &both, "").0.get(Key::Endpoint), Some("e"));
         assert_eq!(servers(("aws_use_fips_endpoint", "true"), ""), ["", "", "true"]);
     }
 
@@ -227,31 +185,22 @@ mod tests {
     /// mount ignore that endpoint and connect to Amazon.
     #[test]
     fn options_replace_keys_and_endpoint_of_environment() {
-        let found = |own: &[(Key, &str)]| {
-            let variables = [
-                ("aws_endpoint_url", "http://h:9000"),
-                ("aws_access_key_id", "id"),
-                ("aws_secret_access_key", "secret"),
-                ("path", "/bin"),
-            ];
-            let variables = variables.map(|(name, value)| (name.to_owned(), Secret::new(value)));
-            let own = own.iter().map(|(key, value)| (*key, Secret::new(*value))).collect();
-            let mut names: Vec<_> = from_environment(&own, false, variables.into_iter())
-                .into_keys()
-                .map(|key| key.as_ref().to_owned())
-                .collect();
-            names.sort();
-            names
-        };
         let all = ["aws_access_key_id", "aws_endpoint", "aws_secret_access_key"];
-        for own in [
-            (Key::Client(ClientConfigKey::AllowHttp), "true"),
-            (Key::VirtualHostedStyleRequest, "false"),
-            (Key::SkipSignature, "false"),
-        ] {
-            assert_eq!(found(&[own]), all, "{own:?}");
+        let variables = [("aws_endpoint_url", "http://h:9000"), (all[0], "id"), (all[2], "secret")];
+        let found = |name, value| merged(&[(name, value)], &variables, "").0.inherited_of(&all);
+        for (name, value) in
+            [("allow_http", "true"), ("aws_virtual_hosted_style_request", "false"), ("aws_skip_signature", "false")]
+        {
+            assert_eq!(found(name, value), all, "{name}");
         }
-        assert_eq!(found(&[(Key::S3Endpoint, "https://h")]), [all[0], all[2]]);
-        assert_eq!(found(&[(Key::SkipSignature, "true")]), all[1..2]);
+        assert_eq!(found("aws_endpoint_url_s3", "https://h"), [all[0], all[2]]);
+        assert_eq!(found("aws_skip_signature", "true"), all[1..2]);
+    }
+
+    #[test]
+    fn old_name_of_the_session_token_goes_with_its_keys() {
+        let variables = [OWN_KEYS, ("aws_security_token", "old")];
+        assert_eq!(merged(&[], &variables, "").0.get(Key::Token), Some("old"));
+        assert_eq!(merged(&[OWN_KEYS], &variables, "").0.get(Key::Token), None);
     }
 }

@@ -6,11 +6,7 @@
 //! environment (`GOOGLE_*`). Opening a store sends no request; [`citius_understore::UnderStore::check`] does.
 
 use std::sync::atomic::AtomicBool;
-use std::{
-    collections::{BTreeMap, HashMap},
-    path::Path,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use object_store::{client::ClientConfigKey, gcp::GoogleConfigKey as Key};
 
@@ -24,13 +20,13 @@ use super::{
     v4::{AccessKeys, GOOG4},
 };
 use crate::{
-    connect::{MountConfig, environment},
-    given_options::{GivenOptions, NO_EFFECT},
+    connect::{MountConfig, environment, with_usual_names},
     key_file::read_text,
     login::Sandbox,
     object::ObjectStore,
+    settings::{NO_EFFECT, Settings},
 };
-use citius_store_http::{CA_FILE, CredentialCache, ServiceClient, Signer, is_false, is_true};
+use citius_store_http::{CA_FILE, CredentialCache, ServiceClient, Signer};
 use citius_understore::{
     Advice, MountSpec, Result, Secret, TrafficSettings,
     alias::{Alias, TranslatedOptions},
@@ -86,7 +82,10 @@ pub(super) static ADVICE: Advice = Advice {
     wrong_region: "check google_base_url",
 };
 
-type Settings = HashMap<Key, Secret>;
+const UNSIGNED: &str = "google_skip_signature";
+/// The kinds of credentials that Google's tokens come from, in order of precedence.
+const LOGINS: [&str; 4] =
+    ["google_bearer_token", "google_service_account_key", "google_service_account", "google_application_credentials"];
 
 /// Translates all options to our own names.
 pub(crate) fn translate(spec: &MountSpec) -> Result<MountSpec> {
@@ -100,28 +99,18 @@ pub(crate) fn translate(spec: &MountSpec) -> Result<MountSpec> {
 /// Opens `gs://bucket[/prefix]` with its options.
 pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<ObjectStore> {
     let mut mount = MountConfig::read(uri, options)?;
-    let [id, secret] = [HMAC_ID, HMAC_SECRET].map(|name| mount.options.remove(name));
-    let hmac = mount.access_keys([HMAC_ID, HMAC_SECRET], [id.as_ref(), secret.as_ref(), None])?;
-    let mut payer = mount.options.remove(USER_PROJECT).map(|project| project.expose().to_owned());
-    let own: Settings = mount
-        .options
-        .iter()
-        .map(|(name, value)| Ok((option_key(name, &mount)?, value.clone())))
-        .collect::<Result<_>>()?;
-    check_options(&own, hmac.as_ref(), &mount)?;
-    let has_own = own.keys().any(|key| is_credential(key) && *key != Key::SkipSignature);
-    let settings: Settings = from_environment(&own, hmac.is_some(), environment()).into_iter().chain(own).collect();
-    let is_set = |key: Key| settings.get(&key).is_some_and(|value| is_true(value.expose()));
-    let endpoint = settings.get(&Key::BaseUrl).map_or(BASE_URL, Secret::expose).trim_end_matches('/').to_owned();
-    for (key, value) in &settings {
-        if let Key::Client(key) = key {
-            mount.configure(*key, value.expose());
-        }
-    }
+    let mut settings = Settings::of(&mount, |name| usual_name(name, &mount))?;
+    let hmac = AccessKeys::in_settings(&settings, &[HMAC_ID, HMAC_SECRET])?;
+    settings.check_switches(&[UNSIGNED])?;
+    settings.check_exclusive(&credentials().chunks(1).collect::<Vec<_>>())?;
+    inherit(&mut settings, environment());
+    mount.configure(&settings);
+    let mut payer = settings.option(USER_PROJECT).map(str::to_owned);
+    let endpoint = settings.get(Key::BaseUrl).unwrap_or(BASE_URL).trim_end_matches('/').to_owned();
     mount.check_endpoint("google_base_url", &endpoint, "google_allow_http")?;
     let (http, traffic) = mount.open()?;
     let signer: Option<Arc<dyn Signer>> = match hmac {
-        _ if is_set(Key::SkipSignature) => None,
+        _ if settings.is_set(UNSIGNED) => None,
         Some(keys) => Some(Arc::new(V4Signer {
             source: Arc::new(Arc::new(keys)),
             scheme: &GOOG4,
@@ -132,7 +121,8 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
             advice: &ADVICE,
         })),
         None => {
-            let login = GoogleLogin::new(given_credentials(&settings, &mount)?, has_own, Sandbox::new(&mount, &ADVICE));
+            let is_option = settings.has_option(&LOGINS);
+            let login = GoogleLogin::new(given_credentials(&settings)?, is_option, Sandbox::new(&mount, &ADVICE));
             payer = payer.or_else(|| login.quota_project());
             let tokens = CredentialCache::new(login);
             Some(Arc::new(BearerSigner { tokens, endpoint: endpoint.clone(), advice: &ADVICE }))
@@ -154,79 +144,43 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
 }
 
 /// The credentials in the settings. Errors do not quote them.
-fn given_credentials(settings: &Settings, mount: &MountConfig) -> Result<Given> {
-    let keys = [Key::BearerToken, Key::ServiceAccountKey, Key::ServiceAccount, Key::ApplicationCredentials];
-    let found =
-        keys.into_iter().find_map(|key| Some((key, settings.get(&key).filter(|set| !set.expose().is_empty())?)));
-    let Some((key, value)) = found else { return Ok(Given::by_variables_of_gcloud()) };
-    let invalid = |reason: String| mount.invalid(key.as_ref(), reason);
+fn given_credentials(settings: &Settings) -> Result<Given> {
+    let found = LOGINS.into_iter().find_map(|name| Some((name, settings.given(name)?)));
+    let Some((name, value)) = found else { return Ok(Given::by_variables_of_gcloud()) };
+    let invalid = |reason: String| settings.invalid(name, reason);
     let is_json = |text: &str| serde_json::from_str::<serde_json::Map<_, _>>(text).is_ok();
-    match key {
-        Key::BearerToken => Ok(Given::Token(value.clone())),
-        Key::ServiceAccountKey if is_json(value.expose()) => Ok(Given::Text(value.clone())),
-        Key::ServiceAccountKey => {
+    match name {
+        "google_bearer_token" => Ok(Given::Token(value.into())),
+        "google_service_account_key" if is_json(value) => Ok(Given::Text(value.into())),
+        "google_service_account_key" => {
             Err(invalid("it is not the whole text of a key file; for a path, use google_service_account".to_owned()))
         }
         // The value may be a key that was meant for `google_service_account_key`.
-        _ if is_json(value.expose()) => Err(invalid("it must be a path; use google_service_account_key".to_owned())),
-        _ => match read_text(Path::new(value.expose())).map_err(invalid)? {
-            Some(text) if is_json(&text) => Ok(Given::File(value.clone())),
-            _ => Err(invalid(format!("{} is missing, or is not a file of credentials in JSON", value.expose()))),
+        _ if is_json(value) => Err(invalid("it must be a path; use google_service_account_key".to_owned())),
+        _ => match read_text(Path::new(value)).map_err(invalid)? {
+            Some(text) if is_json(&text) => Ok(Given::File(value.into())),
+            _ => Err(invalid(format!("{value} is missing, or is not a file of credentials in JSON"))),
         },
     }
 }
 
-/// Refuses options for several kinds of credentials, of which only one would be used.
-fn check_options(own: &Settings, hmac: Option<&AccessKeys>, mount: &MountConfig) -> Result<()> {
-    const UNSIGNED: &str = "google_skip_signature";
-    let options = own.iter().map(|(key, value)| (key.as_ref(), value)).chain(hmac.map(|keys| (HMAC_ID, &keys.id)));
-    GivenOptions::new(&mount.shown, options).with_switches(&[UNSIGNED])?.check_exclusive(&[
-        &["google_service_account"],
-        &["google_service_account_key"],
-        &["google_application_credentials"],
-        &["google_bearer_token"],
-        &[HMAC_ID],
-        &[UNSIGNED],
-    ])
+/// One setting for each kind of credentials.
+fn credentials() -> Vec<&'static str> {
+    [&LOGINS[..], &[HMAC_ID, UNSIGNED]].concat()
 }
 
-/// Reads settings from the environment. Its credentials are used only if the options give none, and the same holds for
-/// its endpoint.
-fn from_environment(
-    settings: &Settings,
-    has_keys: bool,
-    variables: impl Iterator<Item = (String, Secret)>,
-) -> Settings {
-    let own_keys = has_keys || settings.iter().any(|(key, value)| is_credential(key) && !is_false(value.expose()));
-    let own_endpoint = settings.contains_key(&Key::BaseUrl);
-    variables
-        .filter(|(name, _)| name.starts_with("google_"))
-        .filter_map(|(name, value)| Some((name.parse().ok()?, value)))
-        .filter(|(key, _)| *key != Key::Bucket)
-        .filter(|(key, _)| !(own_keys && is_credential(key) || own_endpoint && is_endpoint(key)))
-        .collect()
+fn inherit(settings: &mut Settings, variables: BTreeMap<String, Secret>) {
+    settings.inherit(with_usual_names::<Key>("google_", variables));
+    settings.keep_apart(&credentials(), &[]);
+    settings.keep_apart(&[Key::BaseUrl], &[Key::Client(ClientConfigKey::AllowHttp)]);
 }
 
-fn is_credential(key: &Key) -> bool {
-    matches!(
-        key,
-        Key::ServiceAccount
-            | Key::ServiceAccountKey
-            | Key::ApplicationCredentials
-            | Key::BearerToken
-            | Key::SkipSignature
-    )
-}
-
-fn is_endpoint(key: &Key) -> bool {
-    matches!(key, Key::BaseUrl | Key::Client(ClientConfigKey::AllowHttp))
-}
-
-fn option_key(name: &str, mount: &MountConfig) -> Result<Key> {
+fn usual_name(name: &str, mount: &MountConfig) -> Result<String> {
     match name.parse() {
         Ok(Key::Bucket) => Err(mount.invalid(name, "the URI names the bucket; leave this option out")),
         Ok(Key::Client(ClientConfigKey::DefaultContentType)) => Err(mount.invalid(name, NO_EFFECT)),
-        Ok(key) => Ok(key),
+        Ok(key) => Ok(key.as_ref().to_owned()),
+        Err(_) if COMMON_OPTIONS.contains(&name) => Ok(name.to_owned()),
         Err(_) => Err(TrafficSettings::unknown_option(name, COMMON_OPTIONS, &mount.shown)),
     }
 }
@@ -265,14 +219,15 @@ mod tests {
     /// signatures must not count as credentials. So neither hides the environment's settings.
     #[test]
     fn options_replace_keys_and_endpoint_of_environment() {
-        let count = |key: Key, value: &str| {
-            let variables = [("google_base_url", "http://h"), ("google_service_account", "/f")];
-            let variables = variables.map(|(name, value)| (name.to_owned(), Secret::new(value)));
-            from_environment(&[(key, Secret::new(value))].into(), false, variables.into_iter()).len()
+        let names = ["google_base_url", "google_service_account"];
+        let found = |name, value| {
+            let mut settings = Settings::with(&[(name, value)]);
+            inherit(&mut settings, options(&names.map(|name| (name, "inherited"))));
+            settings.inherited_of(&names)
         };
-        assert_eq!(count(Key::Client(ClientConfigKey::AllowHttp), "true"), 2);
-        assert_eq!(count(Key::SkipSignature, "false"), 2);
-        assert_eq!((count(Key::SkipSignature, "true"), count(Key::BaseUrl, "http://o")), (1, 1));
+        assert_eq!([found("allow_http", "true"), found(UNSIGNED, "false")], [names; 2]);
+        assert_eq!([found(UNSIGNED, "true"), found(HMAC_ID, "id")], [&names[..1]; 2]);
+        assert_eq!(found("google_base_url", "http://o"), names[1..]);
     }
 
     /// Regression test: the reported limit was the length of all parts, which is more than Google accepts (see its

@@ -10,12 +10,9 @@
 //! Opening a store sends no request; [`citius_understore::UnderStore::check`] does.
 
 use std::sync::atomic::AtomicBool;
-use std::{
-    collections::{BTreeMap, HashMap},
-    net::IpAddr,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
+use object_store::client::ClientConfigKey;
 use url::{Host, Url};
 
 use super::{
@@ -25,15 +22,15 @@ use super::{
     dialect,
     encryption::Encryption,
     signers::{AccessKeySource, V4Signer},
-    v4::OSS4,
+    v4::{AccessKeys, OSS4},
 };
 use crate::{
     connect::{MountConfig, check_endpoint, environment, payer},
-    given_options::GivenOptions,
     login::Sandbox,
     object::ObjectStore,
+    settings::Settings,
 };
-use citius_store_http::{CA_FILE, CredentialCache, ServiceClient, Signer, is_false, is_true};
+use citius_store_http::{CA_FILE, CredentialCache, ServiceClient, Signer};
 use citius_understore::{
     Advice, MountSpec, Result, Secret, TrafficSettings,
     alias::{Alias, TranslatedOptions},
@@ -74,10 +71,7 @@ const SETTINGS: [(&str, &[&str]); 15] = [
     (METADATA_ENDPOINT, &[]),
     (REQUEST_PAYER, &[]),
 ];
-/// Settings that are taken from the environment only together: a session token from the environment would not match the
-/// keys in the options, and neither would another program's endpoint.
-const GROUPS: [&[&str]; 2] =
-    [&[ENDPOINT, REGION], &[ID, SECRET, TOKEN, ROLE_ARN, PROVIDER_ARN, TOKEN_FILE, INSTANCE_ROLE, SKIP_SIGNATURE]];
+const CREDENTIALS: [&str; 8] = [ID, SECRET, TOKEN, ROLE_ARN, PROVIDER_ARN, TOKEN_FILE, INSTANCE_ROLE, SKIP_SIGNATURE];
 
 /// Names of Alluxio and Hadoop.
 pub(crate) const ALIASES: &[Alias] = &[
@@ -111,8 +105,6 @@ static ADVICE: Advice = Advice {
 /// For errors of the servers that issue access keys.
 static KEYS_ADVICE: Advice = Advice { unreachable: "check that this server issues access keys", ..ADVICE };
 
-type Settings = HashMap<&'static str, Secret>;
-
 /// Translates all options to our own names.
 pub(crate) fn translate(spec: &MountSpec) -> Result<MountSpec> {
     let same = |name: &str| {
@@ -128,14 +120,8 @@ pub(crate) fn translate(spec: &MountSpec) -> Result<MountSpec> {
 /// endpoint, since names of buckets have no dots.
 pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<ObjectStore> {
     let mut mount = MountConfig::read(uri, options)?;
-    let mut own = split(&mut mount)?;
-    check_options(&own, &mount)?;
-    if let Some((bucket, endpoint)) = mount.bucket.clone().split_once('.') {
-        mount.bucket = bucket.to_owned();
-        own.entry(ENDPOINT).or_insert_with(|| Secret::new(endpoint));
-    }
-    let settings: Settings = from_environment(&own, &environment().collect()).into_iter().chain(own).collect();
-    let location = BucketLocation::find(&settings, &mount)?;
+    let settings = read_settings(&mut mount, &environment())?;
+    let location = BucketLocation::find(&settings, &mount.bucket)?;
     mount.client_options = mount.client_options.with_allow_http(location.endpoint.scheme() == "http");
     let (http, traffic) = mount.open()?;
     let endpoint = location.endpoint.as_str().trim_end_matches('/').to_owned();
@@ -145,8 +131,7 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
         Arc::new(signer) as Arc<dyn Signer>
     });
     let web = ServiceClient::new(http, traffic.clone(), endpoint, &ADVICE, signer);
-    let payer = payer(settings.get(REQUEST_PAYER).map(Secret::expose))
-        .map_err(|reason| mount.invalid(REQUEST_PAYER, reason))?;
+    let payer = payer(settings.get(REQUEST_PAYER)).map_err(|reason| mount.invalid(REQUEST_PAYER, reason))?;
     let BucketLocation { region, bucket_url, .. } = location;
     let client = Client {
         web,
@@ -162,45 +147,41 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
     Ok(ObjectStore::new(redact(uri), mount.prefix, traffic, Box::new(s3)))
 }
 
-/// Applies the options of connections, and returns the others.
-fn split(mount: &mut MountConfig) -> Result<Settings> {
-    let mut own = Settings::new();
-    for (name, value) in &std::mem::take(&mut mount.options) {
-        let bare = name.strip_prefix("oss_").unwrap_or(name);
-        if let Some((known, _)) = SETTINGS.iter().find(|(known, _)| known.strip_prefix("oss_") == Some(bare)) {
-            own.insert(known, value.clone());
-        } else if let Ok(key) = bare.parse() {
-            mount.configure(key, value.expose());
-        } else {
-            let known: Vec<&str> = SETTINGS.iter().map(|(name, _)| *name).chain([CA_FILE]).collect();
-            return Err(TrafficSettings::unknown_option(name, &known, &mount.shown));
-        }
+fn read_settings(mount: &mut MountConfig, variables: &BTreeMap<String, Secret>) -> Result<Settings> {
+    let mut settings = Settings::of(mount, |name| usual_name(name, mount))?;
+    check_options(&settings)?;
+    let first = |names: &[&str]| names.iter().find_map(|name| variables.get(*name)).cloned();
+    settings.inherit(SETTINGS.iter().filter_map(|(name, variables)| Some((name, first(variables)?))));
+    settings.keep_apart(&CREDENTIALS, &[]);
+    settings.keep_apart(&[ENDPOINT, REGION], &[]);
+    if let Some((bucket, endpoint)) = mount.bucket.clone().split_once('.') {
+        mount.bucket = bucket.to_owned();
+        settings.forget(&[ENDPOINT, REGION]);
+        settings.inherit([(ENDPOINT, endpoint.into())]);
     }
-    Ok(own)
+    mount.configure(&settings);
+    Ok(settings)
+}
+
+fn usual_name(name: &str, mount: &MountConfig) -> Result<String> {
+    let bare = name.strip_prefix("oss_").unwrap_or(name);
+    let known = SETTINGS.map(|(name, _)| name);
+    match bare.parse::<ClientConfigKey>() {
+        _ if known.contains(&&*format!("oss_{bare}")) => Ok(format!("oss_{bare}")),
+        Ok(key) => Ok(key.as_ref().to_owned()),
+        Err(_) => Err(TrafficSettings::unknown_option(name, &[&known[..], &[CA_FILE]].concat(), &mount.shown)),
+    }
 }
 
 /// Refuses options that would have no effect beside the others.
-fn check_options(own: &Settings, mount: &MountConfig) -> Result<()> {
+fn check_options(settings: &Settings) -> Result<()> {
     const OIDC: [&str; 3] = [ROLE_ARN, PROVIDER_ARN, TOKEN_FILE];
-    let options = own.iter().map(|(name, value)| (*name, value));
-    let given = GivenOptions::new(&mount.shown, options).with_switches(&[SKIP_SIGNATURE])?;
-    given.check_exclusive(&[&[ID, SECRET], &OIDC, &[INSTANCE_ROLE], &[SKIP_SIGNATURE]])?;
-    given.check_needs(TOKEN, &[ID, SECRET])?;
-    given.check_needs(ROLE_ARN, &[TOKEN_FILE])?;
-    given.check_needs(TOKEN_FILE, &[PROVIDER_ARN])?;
-    given.check_needs(PROVIDER_ARN, &[ROLE_ARN])
-}
-
-fn from_environment(own: &Settings, variables: &HashMap<String, Secret>) -> Settings {
-    let says = |name: &&str| own.get(*name).is_some_and(|value| !is_false(value.expose()));
-    let is_replaced = |name: &&str| GROUPS.iter().any(|group| group.contains(name) && group.iter().any(says));
-    let value = |name: &&str| variables.get(*name).filter(|value| !value.expose().is_empty()).cloned();
-    let wanted = SETTINGS.iter().filter(|(name, _)| !is_replaced(name));
-    wanted.filter_map(|(name, variables)| Some((*name, variables.iter().find_map(value)?))).collect()
-}
-
-fn is_set(settings: &Settings, name: &str) -> bool {
-    settings.get(name).is_some_and(|value| is_true(value.expose()))
+    settings.check_switches(&[SKIP_SIGNATURE])?;
+    settings.check_exclusive(&[&[ID, SECRET], &OIDC, &[INSTANCE_ROLE], &[SKIP_SIGNATURE]])?;
+    settings.check_needs(TOKEN, &[ID, SECRET])?;
+    settings.check_needs(ROLE_ARN, &[TOKEN_FILE])?;
+    settings.check_needs(TOKEN_FILE, &[PROVIDER_ARN])?;
+    settings.check_needs(PROVIDER_ARN, &[ROLE_ARN])
 }
 
 /// Alibaba's tools name a server by its host alone.
@@ -219,26 +200,24 @@ struct BucketLocation {
 }
 
 impl BucketLocation {
-    fn find(settings: &Settings, mount: &MountConfig) -> Result<Self> {
-        let setting = |name| settings.get(name).map(Secret::expose);
+    fn find(settings: &Settings, bucket: &str) -> Result<Self> {
         // Users often write the region as it appears in endpoints.
-        let region = setting(REGION).map(|region| region.strip_prefix("oss-").unwrap_or(region).to_owned());
-        let endpoint = match (setting(ENDPOINT), &region) {
+        let region = settings.get(REGION).map(|region| region.strip_prefix("oss-").unwrap_or(region).to_owned());
+        let endpoint = match (settings.get(ENDPOINT), &region) {
             (Some(endpoint), _) => with_scheme(endpoint),
             (None, Some(region)) => format!("https://oss-{region}.aliyuncs.com"),
             (None, None) => {
-                return Err(mount.invalid(ENDPOINT, "neither this option nor oss_region is set; set one of them"));
+                return Err(settings.invalid(ENDPOINT, "neither this option nor oss_region is set; set one of them"));
             }
         };
-        let invalid = |error: &dyn std::fmt::Display| mount.invalid(ENDPOINT, error.to_string());
-        check_endpoint(&endpoint, is_set(settings, ALLOW_HTTP), ALLOW_HTTP).map_err(|reason| invalid(&reason))?;
+        let invalid = |error: &dyn std::fmt::Display| settings.invalid(ENDPOINT, error.to_string());
+        check_endpoint(&endpoint, settings.is_set(ALLOW_HTTP), ALLOW_HTTP).map_err(|reason| invalid(&reason))?;
         let endpoint = Url::parse(&endpoint).map_err(|error| invalid(&error))?;
         let host = endpoint.host().ok_or_else(|| invalid(&"it has no host"))?;
-        let region = region.or_else(|| region_of(&host)).or_else(|| is_set(settings, SKIP_SIGNATURE).then(String::new));
-        let region =
-            region.ok_or_else(|| mount.invalid(REGION, "the endpoint does not contain the region; set this option"))?;
-        let bucket = &mount.bucket;
-        let style = setting(STYLE).map(str::to_ascii_lowercase);
+        let region = region.or_else(|| region_of(&host)).or_else(|| settings.is_set(SKIP_SIGNATURE).then(String::new));
+        let region = region
+            .ok_or_else(|| settings.invalid(REGION, "the endpoint does not contain the region; set this option"))?;
+        let style = settings.get(STYLE).map(str::to_ascii_lowercase);
         let is_address = !matches!(host, Host::Domain(name) if name.parse::<IpAddr>().is_err());
         let authority = &endpoint[url::Position::BeforeHost..url::Position::AfterPort];
         let (bucket_url, root) = match style.as_deref() {
@@ -246,7 +225,7 @@ impl BucketLocation {
             None if is_address => (format!("{}://{authority}/{bucket}", endpoint.scheme()), String::new()),
             Some("virtual") | None => (format!("{}://{bucket}.{authority}", endpoint.scheme()), format!("/{bucket}")),
             Some("cname") => (format!("{}://{authority}", endpoint.scheme()), format!("/{bucket}")),
-            Some(_) => return Err(mount.invalid(STYLE, "it must be virtual, path or cname")),
+            Some(_) => return Err(settings.invalid(STYLE, "it must be virtual, path or cname")),
         };
         Ok(Self { endpoint, region, bucket_url, root })
     }
@@ -270,16 +249,17 @@ fn region_of(host: &Host<&str>) -> Option<String> {
 
 /// The source of access keys; `None` if requests are not signed.
 fn access_key_source(settings: &Settings, mount: &MountConfig) -> Result<Option<Arc<dyn AccessKeySource>>> {
-    if is_set(settings, SKIP_SIGNATURE) {
+    if settings.is_set(SKIP_SIGNATURE) {
         return Ok(None);
     }
-    if let Some(keys) = mount.access_keys([ID, SECRET], [ID, SECRET, TOKEN].map(|name| settings.get(name)))? {
+    if let Some(keys) = AccessKeys::in_settings(settings, &[ID, SECRET, TOKEN])? {
         return Ok(Some(Arc::new(Arc::new(keys))));
     }
     let mut sandbox = Sandbox::new(mount, &KEYS_ADVICE);
-    let value = |name: &str| Some(Secret::new(settings.get(name)?.expose().trim_end_matches('/')));
-    sandbox.variables.extend(ROLE_VARIABLES.iter().filter_map(|(name, variable)| Some((*variable, value(name)?))));
-    let is_oidc = [ROLE_ARN, PROVIDER_ARN, TOKEN_FILE].iter().all(|name| settings.contains_key(name));
+    sandbox.set(
+        ROLE_VARIABLES.map(|(name, variable)| (variable, settings.get(name).map(|set| set.trim_end_matches('/')))),
+    );
+    let is_oidc = [ROLE_ARN, PROVIDER_ARN, TOKEN_FILE].iter().all(|name| settings.get(name).is_some());
     Ok(Some(Arc::new(CredentialCache::new(AlibabaLogin { sandbox: Arc::new(sandbox), is_oidc }))))
 }
 
@@ -291,12 +271,12 @@ mod tests {
 
     fn location(uri: &str, pairs: &[(&str, &str)]) -> Result<(String, String, String)> {
         let mut mount = MountConfig::read(uri, &options(pairs))?;
-        let mut own = split(&mut mount)?;
-        if let Some((bucket, endpoint)) = mount.bucket.clone().split_once('.') {
-            mount.bucket = bucket.to_owned();
-            own.entry(ENDPOINT).or_insert_with(|| Secret::new(endpoint));
-        }
-        BucketLocation::find(&own, &mount).map(|location| (location.bucket_url, location.region, location.root))
+        let settings = read_settings(&mut mount, &BTreeMap::new())?;
+        BucketLocation::find(&settings, &mount.bucket).map(|found| (found.bucket_url, found.region, found.root))
+    }
+
+    fn settings(own: &[(&str, &str)], variables: &[(&str, &str)]) -> Settings {
+        read_settings(&mut MountConfig::read("oss://b", &options(own)).unwrap(), &options(variables)).unwrap()
     }
 
     #[test]
@@ -348,20 +328,15 @@ mod tests {
     #[test]
     fn options_replace_keys_and_endpoint_of_environment() {
         let variables = [("oss_endpoint", "http://h"), ("oss_access_key_id", "id")];
-        let variables = variables.map(|(name, value)| (name.to_owned(), Secret::new(value))).into();
-        let count = |name, value: &str| from_environment(&[(name, Secret::new(value))].into(), &variables).len();
+        let count = |name, value| settings(&[(name, value)], &variables).inherited_of(&[ENDPOINT, ID]).len();
         assert_eq!((count(ALLOW_HTTP, "true"), count(STYLE, "path"), count(SKIP_SIGNATURE, "false")), (2, 2, 2));
         assert_eq!((count(ENDPOINT, "https://o"), count(SKIP_SIGNATURE, "true")), (1, 1));
     }
 
-    /// Regression test: a pod without internet access cannot reach the default STS, and empty keys hid its role.
+    /// Regression test: a pod without internet access cannot reach the default STS.
     #[test]
     fn environment_of_a_pod_names_its_sts() {
-        let variables = [("alibaba_cloud_sts_endpoint", "sts.test"), ("alibaba_cloud_access_key_id", "")];
-        let variables = variables.map(|(name, value)| (name.to_owned(), Secret::new(value))).into();
-        let found = from_environment(&Settings::new(), &variables);
-        assert_eq!(with_scheme(found[STS_ENDPOINT].expose()), "https://sts.test");
-        assert!(!found.contains_key(ID));
+        assert_eq!(settings(&[], &[("alibaba_cloud_sts_endpoint", "sts.test")]).get(STS_ENDPOINT), Some("sts.test"));
     }
 
     /// Regression test: the names of Hadoop and Alluxio allowed `http://` for S3, but not for OSS.

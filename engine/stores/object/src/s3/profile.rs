@@ -6,9 +6,11 @@
 use std::path::PathBuf;
 
 use super::v4::AccessKeys;
-use crate::{ini::Section, login::env_var};
-use citius_understore::Secret;
+use crate::{ini::Section, login::env_var, settings::Settings};
 
+pub(super) const PROFILE: &str = "aws_profile";
+pub(super) const CREDENTIALS_FILE: &str = "aws_shared_credentials_file";
+pub(super) const CONFIG_FILE: &str = "aws_config_file";
 const KEY_ID: &str = "aws_access_key_id";
 
 /// Name and files of a profile.
@@ -42,28 +44,23 @@ impl ProfileSettings {
 
     /// The access keys in the profile, if any.
     pub(super) fn keys(&self) -> Result<Option<AccessKeys>, String> {
-        let keys = AccessKeys::of([KEY_ID, "aws_secret_access_key", "aws_session_token"].map(|name| self.get(name)));
+        let token = self.get("aws_session_token").or(self.get("aws_security_token"));
+        let keys = AccessKeys::of([self.get(KEY_ID), self.get("aws_secret_access_key"), token]);
         keys.map_err(|_| "it has only one of aws_access_key_id and aws_secret_access_key; write both".to_owned())
     }
 }
 
 impl Profile {
-    /// The profile that the options or the environment name, or else `default`. Also returns whether it is named.
-    /// `options` are those for its name, the credentials file and the config file.
-    pub(super) fn locate(options: [Option<Secret>; 3]) -> (Self, bool) {
-        let [named, credentials, config] = options.map(|value| value.map(|value| value.expose().to_owned()));
-        let name = named.or_else(|| env_var("AWS_PROFILE")).or_else(|| env_var("AWS_DEFAULT_PROFILE"));
-        let is_named = name.is_some();
-        let file = |given: Option<String>, name: &str, usual: &str| {
-            in_home(&given.or_else(|| env_var(name)).unwrap_or_else(|| format!("~/.aws/{usual}")))
-        };
+    /// The profile that the settings name, or else `default`. Also returns whether it is named.
+    pub(super) fn locate(settings: &Settings) -> (Self, bool) {
+        let name = settings.get(PROFILE).or(settings.get("aws_default_profile"));
         let profile = Self {
-            name: name.unwrap_or_else(|| "default".to_owned()),
-            can_run_commands: credentials.is_none() && config.is_none(),
-            credentials: file(credentials, "AWS_SHARED_CREDENTIALS_FILE", "credentials"),
-            config: file(config, "AWS_CONFIG_FILE", "config"),
+            name: name.unwrap_or("default").to_owned(),
+            can_run_commands: settings.option(CREDENTIALS_FILE).or(settings.option(CONFIG_FILE)).is_none(),
+            credentials: in_home(settings.get(CREDENTIALS_FILE).unwrap_or("~/.aws/credentials")),
+            config: in_home(settings.get(CONFIG_FILE).unwrap_or("~/.aws/config")),
         };
-        (profile, is_named)
+        (profile, name.is_some())
     }
 
     /// The first file of boto 2 that has access keys. Source: botocore, `BotoProvider`.
@@ -114,6 +111,7 @@ mod tests {
     use std::fs;
 
     use super::*;
+    use citius_understore::Secret;
 
     struct Home(tempfile::TempDir);
 

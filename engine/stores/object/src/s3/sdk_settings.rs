@@ -5,19 +5,24 @@
 
 use std::{sync::Arc, time::Duration};
 
-use object_store::{aws::AmazonS3ConfigKey as Key, client::ClientConfigKey};
 use url::Url;
 
 use super::{
-    aws::{KEYS_ADVICE, keys_of, service_host},
-    aws_keys::names_source,
-    profile::{Profile, ProfileSettings},
+    aws::{KEYS_ADVICE, read_settings, service_host},
+    aws_keys::{find_keys, names_source},
+    aws_settings::with_variables,
+    profile::{PROFILE, Profile, ProfileSettings},
     signers::AccessKeySource,
     v4::AccessKeys,
 };
-use crate::{key_file::read_text, login::env_var as variable};
+use crate::{
+    connect::{MountConfig, environment},
+    key_file::read_text,
+    login::env_var as variable,
+    settings::Settings,
+};
 use citius_store_http::is_true;
-use citius_understore::Secret;
+use citius_understore::{MountSpec, Secret};
 
 /// Settings with which the SDKs ignore or refuse an endpoint. In upper case and after `AWS_`, they are variables.
 const SWITCHES: [&str; 3] = ["ignore_configured_endpoint_urls", "use_fips_endpoint", "use_dualstack_endpoint"];
@@ -91,7 +96,7 @@ impl SdkSettings {
     /// # Errors
     /// The reason, without any secret, if not all programs would use the same keys and endpoint.
     pub fn of_environment() -> Result<Self, String> {
-        let (profile, is_named) = Profile::locate(Default::default());
+        let (profile, is_named) = Profile::locate(&with_variables(Settings::default(), environment()));
         let in_profile = |reason| format!("cannot use the profile {:?}: {reason}", profile.name);
         let found = profile.read().map_err(in_profile)?;
         if is_named && !found.is_there {
@@ -130,13 +135,15 @@ impl SdkSettings {
     /// # Errors
     /// The reason why the profile or the variables cannot give keys.
     pub fn key_issuer(&self) -> Result<KeyIssuer, String> {
-        let mut own = vec![(Key::Region, self.region.as_str())];
-        if let Some(url) = &self.sts_endpoint {
-            own.extend([(Key::StsEndpoint, url.as_str()), (Key::Client(ClientConfigKey::AllowHttp), "true")]);
-        }
-        let own = own.into_iter().map(|(key, value)| (key, value.into())).collect();
-        let profile = matches!(self.keys, SdkKeys::OfProfile { .. }).then_some(self.profile.as_str());
-        keys_of(profile, own, self.ca_file.as_deref()).map(KeyIssuer).map_err(|error| match error {
+        let mut own = vec![("aws_region", self.region.as_str())];
+        own.extend(self.sts_endpoint.iter().flat_map(|url| [("aws_endpoint_url_sts", &**url), ("allow_http", "true")]));
+        own.extend(matches!(self.keys, SdkKeys::OfProfile { .. }).then_some((PROFILE, self.profile.as_str())));
+        let spec = MountSpec::with("s3://any-bucket", &own);
+        let keys = MountConfig::read(&spec.uri, &spec.options).and_then(|mut mount| {
+            let (settings, profile) = read_settings(&mut mount)?;
+            find_keys(&mount, &settings, &self.region, profile)
+        });
+        keys.map(KeyIssuer).map_err(|error| match error {
             citius_understore::Error::InvalidOption { reason, .. } => reason,
             other => other.to_string(),
         })

@@ -17,6 +17,7 @@ use super::{
     google_login::GoogleLogin,
     v4::{AccessKeys, Scheme, Scope, secret_value},
 };
+use crate::settings::Settings;
 use citius_store_http::{BufferedResponse, CredentialCache, CredentialError, CredentialSource, Signer};
 use citius_understore::{Advice, Result, Secret};
 
@@ -31,6 +32,32 @@ pub(super) trait AccessKeySource: Send + Sync {
     /// The remaining lifetime of the latest keys, if they expire.
     fn lifetime_left(&self) -> Option<std::time::Duration> {
         None
+    }
+}
+
+impl AccessKeys {
+    /// Combines an id, a secret and a session token. The error is the index of the one that is missing.
+    pub(super) fn of([id, secret, token]: [Option<&str>; 3]) -> Result<Option<Self>, usize> {
+        let token = token.filter(|token| !token.is_empty()).map(Secret::new);
+        match (id, secret) {
+            (Some(id), Some(secret)) => Ok(Some(Self { id: id.into(), secret: secret.into(), token })),
+            (None, None) => Ok(None),
+            _ => Err(usize::from(secret.is_none())),
+        }
+    }
+
+    /// The keys in the settings with these names: of the id, the secret and perhaps a session token.
+    pub(super) fn in_settings(settings: &Settings, names: &[impl AsRef<str>]) -> Result<Option<Self>> {
+        Self::of([0, 1, 2].map(|index| settings.get(names.get(index)?))).map_err(|missing| {
+            let (given, missing) = (names[1 - missing].as_ref(), names[missing].as_ref());
+            let mistake = if settings.option(given).is_some() {
+                format!("it is not set, but the option {given} is")
+            } else {
+                let [set, unset] = [given, missing].map(str::to_ascii_uppercase);
+                format!("the environment variable {set} is set, but {unset} is not")
+            };
+            settings.invalid(missing, format!("{mistake}; set both or neither"))
+        })
     }
 }
 

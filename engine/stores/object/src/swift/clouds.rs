@@ -2,7 +2,7 @@
 //!
 //! The first existing file is used: the one in `OS_CLIENT_CONFIG_FILE`, then `clouds.yaml` in the working directory, in
 //! `~/.config/openstack` and in `/etc/openstack`. Settings of the same cloud in `secure.yaml` take precedence. Both
-//! files are checked for changes during requests, so keys can be rotated without mounting again. If a file cannot be
+//! files are read again during requests, so keys can be rotated without mounting again. If a file cannot be
 //! read for a moment, because it is being written, the old settings remain in use.
 //!
 //! Source: OpenStack SDK, "Configuring OpenStack SDK Applications".
@@ -13,11 +13,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer};
 
-use super::{connect::Settings, login::LoginMethod};
-use crate::key_file::{FileStamp, file_stamp, read_text};
+use super::login_method::LoginMethod;
+use crate::{key_file::read_text, settings::Settings};
 use citius_understore::{Result, Secret};
 
 /// The supported values of `auth_type`, each with whether it is a version 1 login.
@@ -36,7 +35,6 @@ pub(super) struct Cloud {
     secure: PathBuf,
     /// The settings of the mount, which take precedence over the files.
     own: Settings,
-    stamps_read: Mutex<[FileStamp; 2]>,
 }
 
 impl Cloud {
@@ -54,30 +52,18 @@ impl Cloud {
         let named = env::var_os("OS_CLIENT_SECURE_FILE").map(PathBuf::from);
         let mut secure = named.into_iter().chain([beside.clone()]).chain(search_paths("secure"));
         let secure = secure.find(|file| file.is_file()).unwrap_or(beside);
-        Ok(Self { name: name.to_owned(), clouds, secure, own, stamps_read: Mutex::default() })
+        Ok(Self { name: name.to_owned(), clouds, secure, own })
     }
 
-    /// Reads the files, and returns the login method of this cloud.
+    /// Reads the files, and returns the mount's settings with those of this cloud below them.
+    pub(super) fn settings(&self) -> Result<Settings> {
+        let mut settings = self.own.clone();
+        settings.inherit(self.read().map_err(|reason| self.own.invalid("os_cloud", reason))?);
+        Ok(settings)
+    }
+
     pub(super) fn login_method(&self) -> Result<LoginMethod> {
-        *self.stamps_read.lock() = self.stamps();
-        let found = self.read().map_err(|reason| self.own.invalid("os_cloud", reason))?;
-        self.own.with_defaults(found).login_method()
-    }
-
-    /// Whether a file has changed since it was last read.
-    pub(super) fn has_changed(&self) -> bool {
-        *self.stamps_read.lock() != self.stamps()
-    }
-
-    /// The file with certificate authorities, and whether to verify certificates.
-    pub(super) fn certificates(&self) -> Result<(Option<String>, bool)> {
-        let found = self.read().map_err(|reason| self.own.invalid("os_cloud", reason))?;
-        let verifies = found.get("verify").is_none_or(|value| !value.expose().eq_ignore_ascii_case("false"));
-        Ok((found.get("cacert").map(|file| file.expose().to_owned()), verifies))
-    }
-
-    fn stamps(&self) -> [FileStamp; 2] {
-        [&self.clouds, &self.secure].map(|file| file_stamp(file))
+        LoginMethod::of(&self.settings()?)
     }
 
     /// The settings of this cloud in both files, with the names of our options.
@@ -209,6 +195,7 @@ mod tests {
     use std::fs;
 
     use super::*;
+    use crate::swift::login_method::Proof;
 
     const CLOUDS: &str = "
 clouds:
@@ -260,18 +247,15 @@ other: [1, {a: b}]
         assert_eq!((of("os_auth_url"), of("os_username")), (Some("https://k/identity"), Some("u")));
         assert_eq!((of("os_password"), of("os_region_name")), (Some("secret"), Some("S")));
         assert_eq!((of("os_interface"), of("os_user_domain_name")), (Some("internal"), Some("D")));
-        assert!(
-            matches!(folder.cloud("ours").login_method().unwrap(), LoginMethod::Keystone { url, .. } if url == "https://k/identity/v3")
-        );
-        assert!(matches!(folder.cloud("bare").login_method().unwrap(), LoginMethod::Keystone { .. }));
-        assert!(
-            matches!(folder.cloud("old").login_method().unwrap(), LoginMethod::V1 { url, .. } if url == "https://h/auth/v1.0")
-        );
+        let method = |name| folder.cloud(name).login_method().unwrap();
+        assert_eq!([method("ours").url, method("old").url], ["https://k/identity/v3", "https://h/auth/v1.0"]);
+        let proofs = ["ours", "bare", "old"].map(|name| method(name).proof);
+        assert!(matches!(proofs, [Proof::Keystone { .. }, Proof::Keystone { .. }, Proof::Key { .. }]));
         let number = folder.cloud("number");
         let read = number.read().unwrap();
         assert_eq!((read["os_username"].expose(), read["os_password"].expose()), ("12345", "007"));
         assert!(!read.contains_key("os_project_name"));
-        assert_eq!(number.certificates().unwrap(), (None, false));
+        assert_eq!(number.settings().unwrap().get("verify"), Some("false"));
     }
 
     /// Regression test: the login went to the domain `Default`.
@@ -309,13 +293,12 @@ other: [1, {a: b}]
     }
 
     #[test]
-    fn detects_each_change_once() {
+    fn login_method_changes_only_with_the_files() {
         let folder = Folder::new(CLOUDS, "clouds: {ours: {auth: {password: one}}}");
         let cloud = folder.cloud("ours");
         let first = cloud.login_method().unwrap();
-        assert!(!cloud.has_changed());
+        assert!(cloud.login_method().unwrap() == first);
         fs::write(folder.file("secure.yaml"), "clouds: {ours: {auth: {password: another}}}").unwrap();
-        assert!(cloud.has_changed());
-        assert!(cloud.login_method().unwrap() != first && !cloud.has_changed());
+        assert!(cloud.login_method().unwrap() != first);
     }
 }

@@ -5,8 +5,10 @@
 //! change of the files also causes a new login.
 
 use std::{
-    collections::BTreeMap,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -15,11 +17,14 @@ use bytes::Bytes;
 use http::{HeaderValue, Method};
 use object_store::client::HttpRequest;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::clouds::Cloud;
+use super::{
+    clouds::Cloud,
+    login_method::{LoginMethod, Proof},
+};
 use crate::key_file::CHECK_INTERVAL;
 use citius_store_http::{
     BufferedResponse, CredentialCache, CredentialSource, IssuedCredential, Request, ServiceClient, Signer, rfc3339_ms,
@@ -33,103 +38,6 @@ const LOGIN_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Keystone records revocations in whole seconds. A token that was issued in the same second as a revocation is refused
 /// as long as it lives. After a refusal, the next login therefore waits until that second is over.
 const REVOCATION_RESOLUTION: Duration = Duration::from_secs(1);
-/// Capacity for the body of a login. A buffer that grows would leave copies of the secrets in memory.
-const BODY_BYTES: usize = 32 << 10;
-
-/// How to log in.
-#[derive(PartialEq)]
-pub(super) enum LoginMethod {
-    /// Version 1, which tempauth and Ceph support.
-    V1 { url: String, user: Secret, key: Secret },
-    /// Keystone version 3. `url` ends in `/v3`.
-    Keystone { url: String, auth: Box<KeystoneAuth>, region: Option<String>, interface: String },
-    /// A token from an earlier login by another program.
-    Given { storage_url: String, token: Secret },
-}
-
-impl LoginMethod {
-    /// The URL of the login, or the storage URL for a given token.
-    pub(super) fn address(&self) -> &str {
-        match self {
-            Self::V1 { url, .. } | Self::Keystone { url, .. } => url,
-            Self::Given { storage_url, .. } => storage_url,
-        }
-    }
-}
-
-/// Credentials for Keystone.
-#[derive(PartialEq)]
-pub(super) enum KeystoneAuth {
-    Password { user: User, password: Secret, project: Option<KeystoneRef> },
-    Application { id: Option<Secret>, name: Option<Secret>, user: Option<User>, secret: Secret },
-}
-
-/// A Keystone resource: its id, or its name in a domain.
-#[derive(Default, PartialEq)]
-pub(super) struct KeystoneRef {
-    pub(super) id: Option<Secret>,
-    pub(super) name: Option<Secret>,
-    pub(super) domain_id: Option<Secret>,
-    pub(super) domain_name: Option<Secret>,
-}
-
-pub(super) type User = KeystoneRef;
-
-/// JSON that borrows its strings. A [`Value`] would have copies of the secrets, which are not wiped.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum Json<'a> {
-    Text(&'a str),
-    Texts([&'a str; 1]),
-    Object(Members<'a>),
-}
-
-type Members<'a> = BTreeMap<&'static str, Json<'a>>;
-
-impl KeystoneRef {
-    fn members(&self) -> Members<'_> {
-        if let Some(id) = &self.id {
-            return Members::from([("id", Json::Text(id.expose()))]);
-        }
-        let domain = match (&self.domain_id, &self.domain_name) {
-            (Some(id), _) => ("id", Json::Text(id.expose())),
-            (None, name) => ("name", Json::Text(name.as_ref().map_or("Default", Secret::expose))),
-        };
-        let name = self.name.as_ref().map_or("", Secret::expose);
-        Members::from([("name", Json::Text(name)), ("domain", Json::Object(Members::from([domain])))])
-    }
-}
-
-impl KeystoneAuth {
-    /// The body of a login request. It is wiped when its last reference is dropped.
-    fn body(&self) -> Bytes {
-        let (method, credentials, project) = match self {
-            Self::Password { user, password, project } => {
-                let mut user = user.members();
-                user.insert("password", Json::Text(password.expose()));
-                ("password", Members::from([("user", Json::Object(user))]), project.as_ref())
-            }
-            Self::Application { id, name, user, secret } => {
-                let mut credential = Members::from([("secret", Json::Text(secret.expose()))]);
-                if let Some(id) = id {
-                    credential.insert("id", Json::Text(id.expose()));
-                } else if let (Some(name), Some(user)) = (name, user) {
-                    credential.insert("name", Json::Text(name.expose()));
-                    credential.insert("user", Json::Object(user.members()));
-                }
-                ("application_credential", credential, None)
-            }
-        };
-        let identity = Members::from([("methods", Json::Texts([method])), (method, Json::Object(credentials))]);
-        let mut auth = Members::from([("identity", Json::Object(identity))]);
-        if let Some(project) = project {
-            auth.insert("scope", Json::Object(Members::from([("project", Json::Object(project.members()))])));
-        }
-        let mut body = Zeroizing::new(Vec::<u8>::with_capacity(BODY_BYTES));
-        serde_json::to_writer(&mut *body, &Members::from([("auth", Json::Object(auth))])).expect("memory takes texts");
-        Bytes::from_owner(body)
-    }
-}
 
 /// The result of a login.
 struct Session {
@@ -143,6 +51,7 @@ pub(super) struct Login {
     cloud: Option<Arc<Cloud>>,
     /// Time of the last check of the files.
     checked_at: Mutex<Instant>,
+    is_unreadable: AtomicBool,
     sessions: CredentialCache<LoginClient>,
     /// Replaces the storage URL of each session, for a container of another account.
     storage_url: Option<String>,
@@ -157,7 +66,8 @@ impl Login {
     ) -> Self {
         let sessions = CredentialCache::new(LoginClient { web, login_method: Mutex::new(Arc::new(login_method)) });
         let storage_url = storage_url.map(|url| url.trim_end_matches('/').to_owned());
-        Self { cloud: cloud.map(Arc::new), checked_at: Mutex::new(Instant::now()), sessions, storage_url }
+        let (checked_at, is_unreadable) = (Mutex::new(Instant::now()), AtomicBool::new(false));
+        Self { cloud: cloud.map(Arc::new), checked_at, is_unreadable, sessions, storage_url }
     }
 
     /// The URL of the account, without a trailing slash.
@@ -168,35 +78,27 @@ impl Login {
 
     /// Whether another program has logged in, so that a refused token cannot be replaced.
     pub(super) fn is_token_given(&self) -> bool {
-        matches!(**self.sessions.source().login_method.lock(), LoginMethod::Given { .. })
+        matches!(self.sessions.source().login_method.lock().proof, Proof::Token(_))
     }
 
     async fn session(&self) -> Result<Arc<Session>> {
         let is_due = self.checked_at.lock().elapsed() >= CHECK_INTERVAL;
-        let has_new_method = is_due && self.reload_clouds(false).await;
+        let has_new_method = is_due && self.reload_clouds().await;
         // If the login with the new method fails, the old session remains in use until it expires.
         let session = if has_new_method { self.sessions.refresh().await } else { self.sessions.get().await };
         session.map_err(|error| self.sessions.source().to_error(&error))
     }
 
-    /// Reads the files if they have changed or if `is_forced`. Returns whether the login method has changed.
-    async fn reload_clouds(&self, is_forced: bool) -> bool {
+    /// Reads the files. Returns whether the login method has changed.
+    async fn reload_clouds(&self) -> bool {
         let Some(cloud) = self.cloud.clone() else { return false };
         *self.checked_at.lock() = Instant::now();
-        let read = move || (is_forced || cloud.has_changed()).then(|| cloud.login_method());
-        match tokio::task::spawn_blocking(read).await {
-            Ok(Some(Ok(login_method))) => {
-                let mut known = self.sessions.source().login_method.lock();
-                let is_other = login_method != **known;
-                *known = Arc::new(login_method);
-                is_other
-            }
-            Ok(Some(Err(error))) => {
-                tracing::warn!(%error, "cannot read the clouds files; keeping the old settings");
-                false
-            }
-            _ => false,
+        let Ok(read) = tokio::task::spawn_blocking(move || cloud.login_method()).await else { return false };
+        if let (Err(error), false) = (&read, self.is_unreadable.swap(read.is_err(), Relaxed)) {
+            tracing::warn!(%error, "cannot read the clouds files; keeping the old settings");
         }
+        let Ok(new) = read.map(Arc::new) else { return false };
+        std::mem::replace(&mut *self.sessions.source().login_method.lock(), Arc::clone(&new)) != new
     }
 }
 
@@ -244,22 +146,18 @@ impl LoginClient {
         }
     }
 
-    async fn log_in(&self, login_method: &LoginMethod) -> Result<IssuedCredential<Session>> {
-        match login_method {
-            LoginMethod::V1 { url, user, key } => self.log_in_by_v1(url, user, key).await,
-            LoginMethod::Keystone { url, auth, region, interface } => {
-                self.log_in_by_keystone(url, auth, region.as_deref(), interface).await
+    async fn log_in(&self, LoginMethod { url, proof }: &LoginMethod) -> Result<IssuedCredential<Session>> {
+        match proof {
+            Proof::Key { user, key } => self.log_in_by_v1(url, user, key).await,
+            Proof::Keystone { body, region, interface } => {
+                self.log_in_by_keystone(url, body, region.as_deref(), interface).await
             }
-            LoginMethod::Given { storage_url, token } => Ok(session(token.clone(), storage_url, None)),
+            Proof::Token(token) => Ok(session(token.clone(), url, None)),
         }
     }
 
     async fn log_in_by_v1(&self, url: &str, user: &Secret, key: &Secret) -> Result<IssuedCredential<Session>> {
-        let headers = [("x-auth-user", user.expose()), ("x-auth-key", key.expose())];
-        let answer = self.web.send(&self.request(Method::GET, url, &headers, Vec::new())).await?;
-        if !answer.status.is_success() {
-            return Err(self.refused(&answer));
-        }
+        let answer = self.send(url, &[("x-auth-user", user.expose()), ("x-auth-key", key.expose())], None).await?;
         let said = |name: &str| answer.header(name).filter(|value| !value.is_empty());
         let (Some(token), Some(storage_url)) =
             (said("x-auth-token").or(said("x-storage-token")), said("x-storage-url"))
@@ -273,23 +171,12 @@ impl LoginClient {
     async fn log_in_by_keystone(
         &self,
         url: &str,
-        auth: &KeystoneAuth,
+        body: &Secret,
         region: Option<&str>,
         interface: &str,
     ) -> Result<IssuedCredential<Session>> {
-        let url = format!("{url}/auth/tokens");
         let headers = [("content-type", "application/json"), ("accept", "application/json")];
-        let answer = self.web.send(&self.request(Method::POST, &url, &headers, vec![auth.body()])).await?;
-        if !answer.status.is_success() {
-            return Err(match auth {
-                // Keystone answers 404 for a deleted application credential. Another server's 404 has no error document
-                // of Keystone.
-                KeystoneAuth::Application { .. } if answer.status == 404 && keystone_message(&answer).is_some() => {
-                    self.wrong_keys(&answer)
-                }
-                _ => self.refused(&answer),
-            });
-        }
+        let answer = self.send(&format!("{url}/auth/tokens"), &headers, Some(body)).await?;
         let token = answer
             .header("x-subject-token")
             .ok_or_else(|| Error::store(&self.web.endpoint, "Keystone answered the login without a token"))?;
@@ -306,42 +193,34 @@ impl LoginClient {
         Ok(session(Secret::new(token), storage_url, lifetime))
     }
 
-    fn request<'a>(
-        &'a self,
-        method: Method,
-        url: &str,
-        headers: &'a [(&'static str, &'a str)],
-        content: Vec<Bytes>,
-    ) -> Request<'a> {
-        Request {
-            method,
+    /// Sends a login, and returns its answer if it is accepted.
+    async fn send(&self, url: &str, headers: &[(&str, &str)], body: Option<&Secret>) -> Result<BufferedResponse> {
+        let request = Request {
+            method: if body.is_some() { Method::POST } else { Method::GET },
             url: url.to_owned(),
             headers,
-            content,
+            content: Vec::from_iter(body.map(|body| Bytes::from_owner(Zeroizing::new(body.expose().to_owned())))),
             copies: 0,
             shown: &self.web.endpoint,
             operation: Operation::Stat,
             idempotency: Idempotency::Idempotent,
-        }
-    }
-
-    fn refused(&self, answer: &BufferedResponse) -> Error {
-        match answer.status.as_u16() {
-            401 | 403 => self.wrong_keys(answer),
-            404 | 405 => self.unreachable(format!("no login service at this address: {}", describe_answer(answer))),
-            429 | 500.. => self.unreachable(format!("it answered a login with {}", describe_answer(answer))),
-            _ => Error::store(&self.web.endpoint, format!("it answered a login with {}", describe_answer(answer))),
-        }
-    }
-
-    fn unreachable(&self, reason: String) -> Error {
-        Error::Unreachable { endpoint: self.web.endpoint.clone(), reason, advice: self.web.advice.unreachable }
-    }
-
-    fn wrong_keys(&self, answer: &BufferedResponse) -> Error {
-        let endpoint = self.web.endpoint.clone();
-        let advice = self.web.advice.wrong_keys;
-        Error::WrongKeys { endpoint, reason: describe_answer(answer), advice }
+        };
+        let answer = self.web.send(&request).await?;
+        let (endpoint, advice, status) = (self.web.endpoint.clone(), self.web.advice, answer.status.as_u16());
+        let said = keystone_message(&answer);
+        let reason = format!("HTTP {status} {}", said.as_deref().unwrap_or_default()).trim_end().to_owned();
+        let unreachable =
+            |reason| Error::Unreachable { endpoint: endpoint.clone(), reason, advice: advice.unreachable };
+        // Keystone answers 404 for a deleted application credential. Another server's 404 has no error document of Keystone.
+        let is_application = body.is_some_and(|body| body.expose().contains(r#"["application_credential"]"#));
+        Err(match status {
+            200..300 => return Ok(answer),
+            404 if is_application && said.is_some() => Error::WrongKeys { endpoint, reason, advice: advice.wrong_keys },
+            401 | 403 => Error::WrongKeys { endpoint, reason, advice: advice.wrong_keys },
+            404 | 405 => unreachable(format!("no login service at this address: {reason}")),
+            429 | 500.. => unreachable(format!("it answered a login with {reason}")),
+            _ => Error::store(&endpoint, format!("it answered a login with {reason}")),
+        })
     }
 }
 
@@ -361,12 +240,12 @@ impl Signer for Login {
     }
 
     async fn renew(&self, signed: Instant) -> Result<bool> {
-        let is_keystone = match **self.sessions.source().login_method.lock() {
-            LoginMethod::Given { .. } => return Ok(false),
-            LoginMethod::V1 { .. } => false,
-            LoginMethod::Keystone { .. } => true,
+        let is_keystone = match self.sessions.source().login_method.lock().proof {
+            Proof::Token(_) => return Ok(false),
+            Proof::Key { .. } => false,
+            Proof::Keystone { .. } => true,
         };
-        let has_new_method = self.reload_clouds(true).await;
+        let has_new_method = self.reload_clouds().await;
         let refused = self.sessions.issued_at();
         // The session is newer than the request's signature, so the refused token was an earlier one.
         if !has_new_method && refused.is_some_and(|since| since.into_std() > signed) {
@@ -454,12 +333,6 @@ impl TokenBody {
     }
 }
 
-/// Status of an answer, with Keystone's error message.
-fn describe_answer(answer: &BufferedResponse) -> String {
-    let said = keystone_message(answer).unwrap_or_default();
-    format!("HTTP {} {said}", answer.status.as_u16()).trim_end().to_owned()
-}
-
 fn keystone_message(answer: &BufferedResponse) -> Option<String> {
     let document: Value = serde_json::from_str(answer.text()?).ok()?;
     Some(document.get("error")?.get("message")?.as_str()?.to_owned())
@@ -467,8 +340,6 @@ fn keystone_message(answer: &BufferedResponse) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn body(endpoints: &[(&str, Option<&str>, &str)]) -> TokenBody {
@@ -496,23 +367,5 @@ mod tests {
         assert_eq!(twice.storage_url(Some("A"), "public"), Ok("a"));
         let none = TokenBody { expires_at: String::new(), catalog: Vec::new() };
         assert!(none.storage_url(None, "public").unwrap_err().contains("no project"));
-    }
-
-    #[test]
-    fn writes_documented_login_requests() {
-        let shown = |auth: &KeystoneAuth| serde_json::from_slice::<Value>(&auth.body()).unwrap();
-        let named = |name: &str| KeystoneRef { name: Some(Secret::new(name)), ..KeystoneRef::default() };
-        let project = KeystoneRef { domain_id: Some(Secret::new("d")), ..named("p") };
-        let auth = KeystoneAuth::Password { user: named("u"), password: Secret::new("x"), project: Some(project) };
-        let expected = json!({ "auth": {
-            "identity": { "methods": ["password"], "password": { "user": {
-                "name": "u", "domain": { "name": "Default" }, "password": "x" } } },
-            "scope": { "project": { "name": "p", "domain": { "id": "d" } } } } });
-        assert_eq!(shown(&auth), expected);
-        let auth =
-            KeystoneAuth::Application { id: Some(Secret::new("i")), name: None, user: None, secret: Secret::new("s") };
-        let expected = json!({ "auth": { "identity": { "methods": ["application_credential"],
-            "application_credential": { "id": "i", "secret": "s" } } } });
-        assert_eq!(shown(&auth), expected);
     }
 }

@@ -34,7 +34,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `connect.rs`, `clouds.rs`, `alias.rs` | URI and options; `clouds.yaml`; other programs' names for the options |
-//! | `login.rs` | logins and tokens |
+//! | `login_method.rs`, `login.rs` | how to log in; logins and tokens |
 //! | `client.rs`, `json.rs` | requests and errors; JSON documents |
 //! | `copy.rs` | copies, and manifests |
 
@@ -45,6 +45,7 @@ mod connect;
 mod copy;
 mod json;
 mod login;
+mod login_method;
 
 use std::{
     collections::{BTreeSet, HashMap},
