@@ -11,8 +11,6 @@ use tempfile::TempDir;
 use crate::scripted::{answer, header, scripted};
 
 const CHILD: &str = "logins::check_mount";
-/// The variable with which the first check of the mount must fail, and a second one follows.
-const CHECK_TWICE: &str = "CHECK_TWICE";
 const LISTING: &str = "<ListBucketResult><KeyCount>0</KeyCount></ListBucketResult>";
 const BLOBS: &str = "<EnumerationResults><Blobs/></EnumerationResults>";
 const MACHINE_KEYS: &str = r#"{"Code": "Success", "AccessKeyId": "id_of_the_machine", "SecretAccessKey": "s",
@@ -111,14 +109,7 @@ async fn check_mount() {
         let (uri, options): (String, BTreeMap<String, String>) =
             serde_json::from_str(&env::var("MOUNT").unwrap()).unwrap();
         let spec = options.into_iter().fold(MountSpec::new(uri), |spec, (name, value)| spec.option(name, value));
-        let check = async {
-            let store = open(&spec)?;
-            if env::var_os(CHECK_TWICE).is_some() {
-                store.check().await.unwrap_err();
-            }
-            store.check().await
-        };
-        let error = check.await.err();
+        let error = async { open(&spec)?.check().await }.await.err();
         fs::write(env::var("HOME").unwrap() + "/error", format!("{error:?}")).unwrap();
     }
 }
@@ -340,10 +331,8 @@ fn azures_cli_gives_the_accounts_key_if_its_token_lacks_a_right() {
         "a rotated key"
     );
 
-    machine.set(CHECK_TWICE, "1");
     let forbidden = [denied, "KeyBasedAuthenticationNotPermitted"];
     assert_eq!(signers(&machine, &[], &forbidden).0, "bearer sharedkey bearer");
-    machine.variables.remove(CHECK_TWICE);
 
     check_stays_denied(&machine, &[("azure_use_azure_cli", "true")]);
     let config = machine.file(".azure/config", "[storage]\nauth_mode = login");

@@ -15,6 +15,7 @@ use super::sign::SharedKey;
 use crate::login::command;
 use citius_store_http::{BufferedResponse, CredentialCache, CredentialError, CredentialSource, IssuedCredential};
 
+const ERROR_CODE: &str = "x-ms-error-code";
 /// How long the token stays in use after the key was not given, or not accepted.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -32,23 +33,27 @@ impl AccountKey {
         Self { cache: CredentialCache::new(Account(account.to_owned())), failed_at: Mutex::default() }
     }
 
-    /// Changes between token and key after a refusal. Returns whether the request should be sent again.
-    pub(super) async fn adapt_to(&self, answer: &BufferedResponse) -> bool {
-        let is_due = self.failed_at.lock().is_none_or(|at| at.elapsed() >= RETRY_INTERVAL);
-        match answer.header("x-ms-error-code") {
-            Some("AuthorizationPermissionMismatch") if is_due => {
-                let Err(error) = self.cache.get().await else { return true };
-                tracing::warn!(?error, "the login of az lacks a role for blob data, and gets no key of the account");
-                *self.failed_at.lock() = Some(Instant::now());
-                false
-            }
-            Some("KeyBasedAuthenticationNotPermitted") => {
-                *self.failed_at.lock() = Some(Instant::now());
-                self.cache.discard(self.cache.issued_at());
-                true
-            }
-            _ => false,
+    /// Fetches the key if `answer` says that the token lacks a right. Returns whether the key is now in use.
+    pub(super) async fn fetch_after(&self, answer: &BufferedResponse) -> bool {
+        let has_failed = self.failed_at.lock().is_some_and(|at| at.elapsed() < RETRY_INTERVAL);
+        if has_failed || answer.header(ERROR_CODE) != Some("AuthorizationPermissionMismatch") {
+            return false;
         }
+        let Err(error) = self.cache.get().await else { return true };
+        tracing::warn!(?error, "the login of az lacks a role for blob data, and gets no key of the account");
+        *self.failed_at.lock() = Some(Instant::now());
+        false
+    }
+
+    /// Returns whether `answer` refuses the key. If the account takes no keys at all, the token is used again.
+    pub(super) fn note_refusal(&self, answer: &BufferedResponse) -> bool {
+        let code = answer.header(ERROR_CODE);
+        let is_forbidden = code == Some("KeyBasedAuthenticationNotPermitted");
+        if is_forbidden {
+            *self.failed_at.lock() = Some(Instant::now());
+            self.cache.discard(self.cache.issued_at());
+        }
+        is_forbidden || code == Some("AuthenticationFailed") && self.cache.issued_at().is_some()
     }
 }
 

@@ -187,7 +187,7 @@ impl Signer for EntraTokens {
     }
 
     fn is_refused(&self, answer: &BufferedResponse) -> bool {
-        answer.status == 401 || self.key_in_use().and(answer.header("x-ms-error-code")) == Some("AuthenticationFailed")
+        answer.status == 401 || self.key.as_ref().is_some_and(|key| key.note_refusal(answer))
     }
 
     async fn renew(&self, _signed: Instant) -> Result<bool> {
@@ -197,7 +197,7 @@ impl Signer for EntraTokens {
 
     async fn is_rerouted(&self, answer: &BufferedResponse, _began: Instant) -> bool {
         let Some(key) = self.key.as_ref().filter(|_| self.credentials.source().has_found_az()) else { return false };
-        key.adapt_to(answer).await
+        key.fetch_after(answer).await
     }
 }
 

@@ -38,16 +38,11 @@ pub(super) const CREDENTIALS: [Key; 8] = [
 ];
 /// The settings that give access keys, or make them unnecessary.
 const FIXED_KEYS: [Key; 3] = [Key::AccessKeyId, Key::SecretAccessKey, Key::SkipSignature];
-/// The settings of a profile that are variables too, after `AWS_`.
-const OF_PROFILE: [&str; 7] = [
-    "ca_bundle",
-    "use_fips_endpoint",
-    "use_dualstack_endpoint",
-    "ignore_configured_endpoint_urls",
-    "ec2_metadata_service_endpoint",
-    "ec2_metadata_service_endpoint_mode",
-    "ec2_metadata_v1_disabled",
-];
+/// The settings of a profile that are variables too, after `AWS_`: those for the store, and for the metadata server.
+const OF_STORE: [&str; 4] =
+    ["ca_bundle", "use_fips_endpoint", "use_dualstack_endpoint", "ignore_configured_endpoint_urls"];
+const OF_MACHINE: [&str; 3] =
+    ["ec2_metadata_service_endpoint", "ec2_metadata_service_endpoint_mode", "ec2_metadata_v1_disabled"];
 
 /// Adds Amazon's variables to the settings. `AWS_ENDPOINT` is not boto3's, and counts after `AWS_ENDPOINT_URL`.
 pub(super) fn with_variables(mut settings: Settings, variables: BTreeMap<String, Secret>) -> Settings {
@@ -73,9 +68,12 @@ pub(super) fn merge(settings: &mut Settings) -> Result<Option<Profile>, String> 
     if has_keys_of_profile {
         settings.forget(&CREDENTIALS);
     }
+    let as_variable =
+        |found: Option<&ProfileSettings>, name: &str| Some((format!("aws_{name}"), Secret::new(found?.get(name)?)));
+    settings.inherit(OF_MACHINE.into_iter().filter_map(|name| as_variable(found.as_ref(), name)));
     let found = found.filter(|_| has_keys_of_profile || !has_own_endpoint);
     let of_profile = |name: &str| found.as_ref()?.get(name).map(Secret::new);
-    settings.inherit(OF_PROFILE.iter().filter_map(|name| Some((format!("aws_{name}"), of_profile(name)?))));
+    settings.inherit(OF_STORE.into_iter().filter_map(|name| as_variable(found.as_ref(), name)));
     let mut defaults = Vec::new();
     if settings.is_set("aws_ignore_configured_endpoint_urls") {
         settings.forget(&[Key::Endpoint, Key::S3Endpoint, Key::StsEndpoint]);

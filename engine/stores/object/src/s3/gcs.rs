@@ -86,6 +86,15 @@ const UNSIGNED: &str = "google_skip_signature";
 /// The kinds of credentials that Google's tokens come from, in order of precedence.
 const LOGINS: [&str; 4] =
     ["google_bearer_token", "google_service_account_key", "google_service_account", "google_application_credentials"];
+/// One setting for each kind of credentials.
+const CREDENTIALS: [&str; 6] = [
+    "google_service_account",
+    "google_service_account_key",
+    "google_application_credentials",
+    "google_bearer_token",
+    HMAC_ID,
+    UNSIGNED,
+];
 
 /// Translates all options to our own names.
 pub(crate) fn translate(spec: &MountSpec) -> Result<MountSpec> {
@@ -102,7 +111,7 @@ pub(crate) fn open(uri: &str, options: &BTreeMap<String, Secret>) -> Result<Obje
     let mut settings = Settings::of(&mount, |name| usual_name(name, &mount))?;
     let hmac = AccessKeys::in_settings(&settings, &[HMAC_ID, HMAC_SECRET])?;
     settings.check_switches(&[UNSIGNED])?;
-    settings.check_exclusive(&credentials().chunks(1).collect::<Vec<_>>())?;
+    settings.check_exclusive(&CREDENTIALS.chunks(1).collect::<Vec<_>>())?;
     inherit(&mut settings, environment());
     mount.configure(&settings);
     let mut payer = settings.option(USER_PROJECT).map(str::to_owned);
@@ -164,14 +173,9 @@ fn given_credentials(settings: &Settings) -> Result<Given> {
     }
 }
 
-/// One setting for each kind of credentials.
-fn credentials() -> Vec<&'static str> {
-    [&LOGINS[..], &[HMAC_ID, UNSIGNED]].concat()
-}
-
 fn inherit(settings: &mut Settings, variables: BTreeMap<String, Secret>) {
     settings.inherit(with_usual_names::<Key>("google_", variables));
-    settings.keep_apart(&credentials(), &[]);
+    settings.keep_apart(&CREDENTIALS, &[]);
     settings.keep_apart(&[Key::BaseUrl], &[Key::Client(ClientConfigKey::AllowHttp)]);
 }
 
