@@ -301,47 +301,13 @@ fn azures_cli_follows_the_managed_identity() {
 /// A login with the role Contributor may fetch the account's key, but has no right to blobs. Source: azure-cli,
 /// `validate_client_parameters`; Azure Storage, "Common REST API error codes".
 #[test]
-fn azures_cli_gives_the_accounts_key_if_its_token_lacks_a_right() {
-    let mut machine = Machine::new();
+fn a_token_of_azures_cli_that_lacks_a_right_is_not_replaced_by_the_accounts_key() {
+    let machine = Machine::new();
     let token = json!({"accessToken": "of-the-cli", "expires_on": 4_102_444_800_u64, "tokenType": "Bearer"});
-    let az = |keys: &str| {
-        let fetch = "'storage account keys list --account-name=a '*";
-        format!("#!/bin/sh\ncase \"$*\" in account*) echo '{token}';; {fetch}) {keys};; *) exit 1;; esac")
-    };
-    let refusal = |code| answer(403, &[("x-ms-error-code", code)], "");
-    let signers = |machine: &Machine, options: &[(&str, &str)], codes: &[&'static str]| {
-        let answers = codes.iter().copied().map(refusal).chain([answer(200, &[], BLOBS)]).collect();
-        let (requests, error) = machine.check("az", options, answers);
-        let schemes = requests.iter().filter_map(|request| header(request, "authorization")?.split(' ').next());
-        (schemes.collect::<Vec<_>>().join(" "), error)
-    };
-    let denied = "AuthorizationPermissionMismatch";
-    let check_stays_denied = |machine: &Machine, options: &[(&str, &str)]| {
-        let (sent, error) = signers(machine, options, &[denied]);
-        assert!(sent == "bearer" && error.contains("PermissionDenied"), "{sent}: {error}");
-    };
-    machine.file("bin/az", &az("exit 1"));
-    check_stays_denied(&machine, &[]);
-    machine.file("bin/az", &az("echo a2V5"));
-    assert_eq!(signers(&machine, &[], &[]).0, "bearer");
-    assert_eq!(signers(&machine, &[], &[denied]), ("bearer sharedkey".to_owned(), "None".to_owned()));
-    assert_eq!(
-        signers(&machine, &[], &[denied, "AuthenticationFailed"]).0,
-        "bearer sharedkey sharedkey",
-        "a rotated key"
-    );
-
-    let forbidden = [denied, "KeyBasedAuthenticationNotPermitted"];
-    assert_eq!(signers(&machine, &[], &forbidden).0, "bearer sharedkey bearer");
-
-    check_stays_denied(&machine, &[("azure_use_azure_cli", "true")]);
-    let config = machine.file(".azure/config", "[storage]\nauth_mode = login");
-    check_stays_denied(&machine, &[]);
-    fs::remove_file(config).unwrap();
-    let token = r#"{"access_token": "of-the-machine", "expires_on": "4102444800"}"#;
-    let (identity, _asked) = scripted(vec![answer(200, &[], token)]);
-    machine.set("IDENTITY_ENDPOINT", identity);
-    check_stays_denied(&machine, &[]);
+    machine.file("bin/az", &format!("#!/bin/sh\ncase \"$*\" in account*) echo '{token}';; *) echo a2V5;; esac"));
+    let refusal = answer(403, &[("x-ms-error-code", "AuthorizationPermissionMismatch")], "");
+    let (requests, error) = machine.check("az", &[], vec![refusal, answer(200, &[], BLOBS)]);
+    assert!(requests.len() == 1 && error.contains("PermissionDenied"), "{error}");
 }
 
 #[test]

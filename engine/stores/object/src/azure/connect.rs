@@ -16,7 +16,6 @@ use url::Url;
 
 use super::{
     Azure, DigestHeaders,
-    account_key::AccountKey,
     client::Client,
     login::EntraLogin,
     sign::{EntraTokens, Sas, SharedKey},
@@ -159,9 +158,9 @@ fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(Azure, Stri
         kind => {
             let login =
                 EntraLogin::new(kind, &settings, settings.has_option(&CREDENTIALS), Sandbox::new(&mount, &ADVICE));
-            let may_fetch_key = is_valid_name(account) && settings.get(AUTH_MODE) != Some("login");
-            let (credentials, key) = (CredentialCache::new(login), may_fetch_key.then(|| AccountKey::new(account)));
-            Some(Arc::new(EntraTokens { credentials, key, endpoint: endpoint.clone(), advice: &ADVICE }))
+            // Unlike `az`, a mount never fetches the account's key, which would give its users more than the login's roles.
+            let credentials = CredentialCache::new(login);
+            Some(Arc::new(EntraTokens { credentials, endpoint: endpoint.clone(), advice: &ADVICE }))
         }
     };
     let container_url = format!("{endpoint}/{}", container_uri.container);

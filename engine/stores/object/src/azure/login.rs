@@ -4,10 +4,7 @@
 //! `DefaultAzureCredential`. The first that issues a token stays the mount's identity.
 
 use std::{
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -48,7 +45,6 @@ pub(super) struct EntraLogin {
     sandbox: Arc<Sandbox>,
     /// Empty while neither a setting nor a token has decided between the managed identity and `az`.
     chosen: OnceLock<Box<Provider<Credential>>>,
-    has_found_az: AtomicBool,
 }
 
 impl EntraLogin {
@@ -81,12 +77,7 @@ impl EntraLogin {
             _ => Some(managed_identity()),
         };
         let chosen = chosen.map_or_else(OnceLock::new, OnceLock::from);
-        Self { sandbox: Arc::new(sandbox), chosen, has_found_az: AtomicBool::new(false) }
-    }
-
-    /// Whether the tokens come from `az`, although no setting asks for its tokens.
-    pub(super) fn has_found_az(&self) -> bool {
-        self.has_found_az.load(Relaxed)
+        Self { sandbox: Arc::new(sandbox), chosen }
     }
 
     async fn choose(&self) -> Result<Credential, CredentialError> {
@@ -104,10 +95,7 @@ impl EntraLogin {
             probed => probed,
         };
         match (log_in(Box::new(AzureCliCredentialProvider::new())).await, probed) {
-            (Ok(credential), _) => {
-                self.has_found_az.store(true, Relaxed);
-                Ok(credential)
-            }
+            (Ok(credential), _) => Ok(credential),
             (Err(_), Ok(refused)) => refused,
             (Err(_), Err(_)) => log_in(managed_identity()).await,
         }

@@ -54,11 +54,10 @@
 //! |---|---|
 //! | `connect.rs`, `alias.rs` | URI and options; other programs' names for the options |
 //! | `properties.rs` | what a copy must keep |
-//! | `login.rs`, `account_key.rs` | tokens of Entra ID; the key that `az` fetches |
+//! | `login.rs` | tokens of Entra ID |
 //! | `sign.rs` | signatures and tokens |
 //! | `client.rs`, `xml.rs` | requests and errors; XML documents |
 
-mod account_key;
 mod alias;
 mod client;
 mod connect;

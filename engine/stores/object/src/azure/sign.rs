@@ -12,8 +12,8 @@ use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use ring::hmac;
 use zeroize::Zeroizing;
 
-use super::{account_key::AccountKey, login::EntraLogin};
-use citius_store_http::{BufferedResponse, CredentialCache, STRICT, Signer, header_of};
+use super::login::EntraLogin;
+use citius_store_http::{CredentialCache, STRICT, Signer, header_of};
 use citius_understore::{Advice, Error, Result, Secret};
 
 /// Signs requests with an account key, by Azure's scheme "Shared Key" for service version 2015-02-21 and later.
@@ -151,18 +151,12 @@ impl Signer for Sas {
 /// Sends tokens of Entra ID.
 pub(super) struct EntraTokens {
     pub(super) credentials: CredentialCache<EntraLogin>,
-    /// The key that may take the place of the tokens, if they come from `az`.
-    pub(super) key: Option<AccountKey>,
     /// Name of the server in error messages.
     pub(super) endpoint: String,
     pub(super) advice: &'static Advice,
 }
 
 impl EntraTokens {
-    fn key_in_use(&self) -> Option<&AccountKey> {
-        self.key.as_ref().filter(|key| key.cache.issued_at().is_some())
-    }
-
     async fn token(&self) -> Result<Zeroizing<String>> {
         let token = self.credentials.credential().await.map_err(|none| none.error(&self.endpoint, self.advice))?;
         Ok(Zeroizing::new(format!("Bearer {}", token.expose())))
@@ -171,12 +165,7 @@ impl EntraTokens {
 
 #[async_trait]
 impl Signer for EntraTokens {
-    async fn sign(&self, request: &mut HttpRequest, content: &[Bytes]) -> Result<()> {
-        if let Some(key) = self.key_in_use()
-            && let Ok(key) = key.cache.get().await
-        {
-            return key.sign(request, content).await;
-        }
+    async fn sign(&self, request: &mut HttpRequest, _content: &[Bytes]) -> Result<()> {
         let token = self.token().await?;
         set_date(request);
         authorize(request, &token)
@@ -186,18 +175,9 @@ impl Signer for EntraTokens {
         self.token().await.map(drop)
     }
 
-    fn is_refused(&self, answer: &BufferedResponse) -> bool {
-        answer.status == 401 || self.key.as_ref().is_some_and(|key| key.note_refusal(answer))
-    }
-
     async fn renew(&self, _signed: Instant) -> Result<bool> {
-        self.key_in_use().map_or_else(|| self.credentials.mark_rejected(), |key| key.cache.mark_rejected());
+        self.credentials.mark_rejected();
         Ok(true)
-    }
-
-    async fn is_rerouted(&self, answer: &BufferedResponse, _began: Instant) -> bool {
-        let Some(key) = self.key.as_ref().filter(|_| self.credentials.source().has_found_az()) else { return false };
-        key.fetch_after(answer).await
     }
 }
 
