@@ -12,6 +12,7 @@ use crate::scripted::{answer, header, scripted};
 
 const CHILD: &str = "logins::check_mount";
 const LISTING: &str = "<ListBucketResult><KeyCount>0</KeyCount></ListBucketResult>";
+const BLOBS: &str = "<EnumerationResults><Blobs/></EnumerationResults>";
 const MACHINE_KEYS: &str = r#"{"Code": "Success", "AccessKeyId": "id_of_the_machine", "SecretAccessKey": "s",
     "Token": "t", "Expiration": "2999-01-01T00:00:00Z"}"#;
 const ROLE_KEYS: &str = "<AssumeRoleResponse><AssumeRoleResult><Credentials><AccessKeyId>id_of_the_last_role</AccessKeyId>\
@@ -72,8 +73,14 @@ impl Machine {
     }
 
     fn first_request(&self, scheme: &str, options: &[(&str, &str)]) -> Result<String, String> {
-        let listing = if scheme == "az" { "<EnumerationResults><Blobs/></EnumerationResults>" } else { LISTING };
-        let (endpoint, requests) = scripted(vec![answer(200, &[], listing)]);
+        let listing = if scheme == "az" { BLOBS } else { LISTING };
+        let (requests, error) = self.check(scheme, options, vec![answer(200, &[], listing)]);
+        requests.into_iter().next().ok_or(error)
+    }
+
+    /// Checks a mount whose store gives these answers. Returns its requests, and its error.
+    fn check(&self, scheme: &str, options: &[(&str, &str)], answers: Vec<Vec<u8>>) -> (Vec<String>, String) {
+        let (endpoint, requests) = scripted(answers);
         let own = match scheme {
             "s3" => vec![("aws_endpoint", endpoint.as_str())],
             "gs" => vec![("google_base_url", endpoint.as_str())],
@@ -85,7 +92,7 @@ impl Machine {
         let variables = self.variables.iter().map(|(name, value)| (*name, value.as_str()));
         run_in_subprocess(CHILD, &variables.chain([("MOUNT", mount.as_str())]).collect::<Vec<_>>());
         let error = fs::read_to_string(self.home.path().join("error")).unwrap();
-        requests.try_recv().map_err(|_| error)
+        (requests.try_iter().collect(), error)
     }
 
     #[track_caller]
@@ -172,6 +179,28 @@ fn failed_login_does_not_fall_back_to_the_machine() {
     // A profile without a login does.
     machine.file("config", "[profile work]\nregion = eu-west-3");
     machine.check_login("s3", "id_of_the_machine");
+}
+
+#[test]
+fn profile_names_the_metadata_server_and_variables_in_lower_case_do_not_count() {
+    let mut machine = Machine::new();
+    let (metadata, _asked) = scripted(metadata_answers());
+    machine.file("config", &format!("[default]\nec2_metadata_service_endpoint = {metadata}"));
+    machine.set("AWS_EC2_METADATA_SERVICE_ENDPOINT", "");
+    machine.set("aws_access_key_id", "id_that_boto3_ignores");
+    machine.set("aws_secret_access_key", "s");
+    // If the profile were ignored, the request for the usual server would end at this proxy.
+    let options = [("proxy_url", &*format!("http://{NOBODY}")), ("proxy_excludes", "127.0.0.1")];
+    assert!(machine.log_in("s3", &options).unwrap().contains("id_of_the_machine"));
+}
+
+#[test]
+fn role_that_needs_a_code_is_refused_with_the_way_out() {
+    let machine = Machine::new();
+    let keys = "aws_access_key_id = i\naws_secret_access_key = s";
+    machine.file("config", &format!("[default]\n{ROLE}\nmfa_serial = m\nsource_profile = own\n[profile own]\n{keys}"));
+    let error = machine.log_in("s3", &[]).unwrap_err();
+    assert!(error.contains("InvalidOption") && error.contains("export-credentials --profile default"), "{error}");
 }
 
 /// With hop limit 1, the answer with a session never reaches a container. Source: botocore, `IMDSFetcher`.
@@ -267,6 +296,18 @@ fn azures_cli_follows_the_managed_identity() {
     machine.check_login("az", "bearer of-the-machine");
     machine.set("AZURE_CLIENT_ID", "unknown");
     assert!(machine.log_in("az", &[]).unwrap_err().contains("HTTP 400"));
+}
+
+/// A login with the role Contributor may fetch the account's key, but has no right to blobs. Source: azure-cli,
+/// `validate_client_parameters`; Azure Storage, "Common REST API error codes".
+#[test]
+fn a_token_of_azures_cli_that_lacks_a_right_is_not_replaced_by_the_accounts_key() {
+    let machine = Machine::new();
+    let token = json!({"accessToken": "of-the-cli", "expires_on": 4_102_444_800_u64, "tokenType": "Bearer"});
+    machine.file("bin/az", &format!("#!/bin/sh\ncase \"$*\" in account*) echo '{token}';; *) echo a2V5;; esac"));
+    let refusal = answer(403, &[("x-ms-error-code", "AuthorizationPermissionMismatch")], "");
+    let (requests, error) = machine.check("az", &[], vec![refusal, answer(200, &[], BLOBS)]);
+    assert!(requests.len() == 1 && error.contains("PermissionDenied"), "{error}");
 }
 
 #[test]

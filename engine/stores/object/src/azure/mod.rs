@@ -54,6 +54,7 @@
 //! |---|---|
 //! | `connect.rs`, `alias.rs` | URI and options; other programs' names for the options |
 //! | `properties.rs` | what a copy must keep |
+//! | `login.rs` | tokens of Entra ID |
 //! | `sign.rs` | signatures and tokens |
 //! | `client.rs`, `xml.rs` | requests and errors; XML documents |
 
