@@ -155,7 +155,10 @@ pub(crate) fn connect(uri: &str, options: &BTreeMap<String, Secret>) -> Result<(
     };
     let web = ServiceClient::new(http, traffic, endpoint, &ADVICE, signer);
     let payer = payer(setting(Key::RequestPayer)).map_err(|reason| mount.invalid("aws_request_payer", reason))?;
-    let part_digests = PartDigests::new(custom.is_none() && !kind.is_directory(), &bucket_url);
+    let part_digests = match kind.is_directory() {
+        true => PartDigests::default(),
+        false => PartDigests::new(custom.is_none(), &bucket_url, &mount.prefix),
+    };
     let dialect = if kind.is_directory() { &dialect::EXPRESS } else { &dialect::S3 };
     let rules = if kind.is_directory() { dialect.rules } else { dialect::rules_at(custom) };
     let needs_md5 = AtomicBool::new(false);

@@ -118,7 +118,7 @@ pub const S3_METADATA: MetadataHeaders = MetadataHeaders {
 /// Amazon S3 and compatible stores. Parts have at least 5 MiB.
 ///
 /// Requests are signed with the SHA-256 of their content, which Amazon and Ceph check (SeaweedFS 4.48 does not). Parts
-/// for Amazon have a CRC instead (`part_digests.rs`). No other checksum is sent: an MD5 would cost more than all other
+/// may have a CRC instead (`part_digests.rs`). No other checksum is sent: an MD5 would cost more than all other
 /// work on a byte, and some stores have no header for the others (Backblaze answers 400).
 ///
 /// Amazon returns the CRC of an object that is read whole if the request asks for it, and none for a range. ETags are

@@ -701,7 +701,7 @@ impl Protocol for S3 {
         let digest = self.client.dialect.sent_digest(&content).await;
         let mut is_first_try = true;
         let answer = loop {
-            let crc = self.part_digests.crc_of(&content, std::mem::take(&mut is_first_try)).await;
+            let crc = self.crc_of_part(&content, std::mem::take(&mut is_first_try)).await;
             let digest = digest.iter().map(|(name, value)| (*name, value.as_str()));
             let headers: Vec<_> = digest.chain(crc.iter().flat_map(PartCrc::headers)).collect();
             let put = Request::new(Operation::Write, Method::PUT, key);

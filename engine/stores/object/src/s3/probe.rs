@@ -85,6 +85,11 @@ impl DeleteProbe {
     }
 }
 
+/// A new key for the temporary object of a probe.
+pub(super) fn probe_key(prefix: &str) -> String {
+    format!("{prefix}.citius-probe-{}{FOLDER_SUFFIX}", random_file_id())
+}
+
 impl S3 {
     /// See [`Protocol::probe`]. A probe that hit a transient error is repeated by the next call.
     pub(super) async fn probe_once(&self, request: ConditionalRequest, prefix: &str) -> Result<ConditionCheck> {
@@ -97,8 +102,7 @@ impl S3 {
         use ConditionalRequest::{CopyOfVersion, CreatingCopy, ReplacingCopy};
 
         let count = if matches!(request, CreatingCopy | ReplacingCopy | CopyOfVersion) { 2 } else { 1 };
-        let keys: Vec<_> =
-            (0..count).map(|_| format!("{prefix}.citius-probe-{}{FOLDER_SUFFIX}", random_file_id())).collect();
+        let keys: Vec<_> = (0..count).map(|_| probe_key(prefix)).collect();
         let check = self.send_probe(request, &keys).await;
         // Ignore errors: a leftover probe object does no harm, because Citius leaves it out of listings.
         join_all(keys.iter().map(|key| self.send_change(Method::DELETE, key, &[]))).await;
@@ -154,7 +158,12 @@ impl S3 {
         Ok(if is_checked { ConditionCheck::Checked } else { ConditionCheck::Ignored })
     }
 
-    async fn send_change(&self, method: Method, key: &str, headers: &[(&str, &str)]) -> Result<BufferedResponse> {
+    pub(super) async fn send_change(
+        &self,
+        method: Method,
+        key: &str,
+        headers: &[(&str, &str)],
+    ) -> Result<BufferedResponse> {
         self.client.send(&Request { headers, ..Request::new(Operation::Change, method, key) }).await
     }
 

@@ -121,34 +121,79 @@ async fn concurrent_put_does_not_overwrite_probe_result() {
     assert_eq!(store.capabilities().create_only, ConditionalWrite::Racy);
 }
 
+/// How a store treats the CRC of a part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Crcs {
+    Checked,
+    OnlyReturned,
+    /// It checks them, but does not complete an upload with such parts.
+    Uncompleted,
+}
+
 /// Records how each part is protected. It returns the CRC of each part but those with the number 4.
-#[derive(Debug, Clone, Default)]
-struct ReturnsCrcs(Arc<Mutex<Vec<&'static str>>>);
+#[derive(Debug, Clone)]
+struct ReturnsCrcs {
+    crcs: Crcs,
+    parts: Arc<Mutex<Vec<&'static str>>>,
+    /// The uploads and objects of probes that exist.
+    probes: Arc<Mutex<HashSet<&'static str>>>,
+}
+
+impl ReturnsCrcs {
+    fn answer_probe(&self, request: &HttpRequest) -> (u16, &'static str) {
+        let (query, mut probes) = (request.uri().query().unwrap_or_default(), self.probes.lock());
+        match *request.method() {
+            Method::POST if query == "uploads=" => {
+                probes.insert("upload");
+                (200, "<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>")
+            }
+            Method::POST if self.crcs == Crcs::Uncompleted => (400, "<Error><Code>InvalidPart</Code></Error>"),
+            Method::POST => {
+                *probes = ["object"].into();
+                (200, "<CompleteMultipartUploadResult><ETag>v</ETag></CompleteMultipartUploadResult>")
+            }
+            Method::DELETE => {
+                probes.remove(if query.is_empty() { "object" } else { "upload" });
+                (204, "")
+            }
+            _ if query.contains("partNumber=1") || self.crcs == Crcs::OnlyReturned => (200, ""),
+            _ => (400, "<Error><Code>BadDigest</Code></Error>"),
+        }
+    }
+}
 
 #[async_trait]
 impl HttpService for ReturnsCrcs {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let crc = header_of(request.headers(), "x-amz-checksum-crc32");
-        self.0.lock().push(match (header_of(request.headers(), "x-amz-content-sha256").unwrap(), crc) {
-            ("UNSIGNED-PAYLOAD", Some("y/Q5Jg==")) => "crc",
-            (sha, Some("y/Q5Jg==")) if sha.starts_with("15e2b0d3") => "both",
-            (sha, None) if sha.starts_with("15e2b0d3") => "sha",
-            other => panic!("{other:?}"),
-        });
-        let mut answer = Response::builder().header("etag", "\"v\"");
+        let (status, body) = if request.uri().path().contains("/top/.citius-probe-") {
+            self.answer_probe(&request)
+        } else {
+            self.parts.lock().push(match (header_of(request.headers(), "x-amz-content-sha256").unwrap(), crc) {
+                ("UNSIGNED-PAYLOAD", Some("y/Q5Jg==")) => "crc",
+                (sha, Some("y/Q5Jg==")) if sha.starts_with("15e2b0d3") => "both",
+                (sha, None) if sha.starts_with("15e2b0d3") => "sha",
+                other => panic!("{other:?}"),
+            });
+            (200, "")
+        };
+        let mut answer = Response::builder().status(status).header("etag", "\"v\"");
         if let Some(crc) = crc.filter(|_| !request.uri().to_string().contains("partNumber=4")) {
             answer = answer.header("x-amz-checksum-crc32", crc);
         }
-        Ok(answer.body(Bytes::new().into()).unwrap())
+        Ok(answer.body(Bytes::from(body).into()).unwrap())
     }
 }
 
 #[tokio::test]
-async fn a_part_is_unsigned_only_over_https_and_while_amazon_returns_its_crc() {
-    for (is_amazon, url, expected) in [
-        (true, "https://b", &["both", "crc", "crc", "crc", "both", "both", "crc"][..]),
-        (true, "http://b", &["sha"; 6]),
-        (false, "https://b", &["sha"; 6]),
+async fn a_part_is_unsigned_only_over_https_and_while_the_store_checks_its_crc() {
+    for (is_amazon, url, crcs, expected) in [
+        (true, "https://b", Crcs::Checked, &["both", "crc", "crc", "crc", "both", "both", "crc"][..]),
+        (false, "https://b", Crcs::Checked, &["crc", "crc", "crc", "crc", "both", "both", "crc"]),
+        (true, "http://b", Crcs::Checked, &["sha"; 6]),
+        (false, "http://b", Crcs::Checked, &["sha"; 6]),
+        (false, "https://b", Crcs::OnlyReturned, &["sha"; 6]),
+        (false, "https://b", Crcs::Uncompleted, &["sha"; 6]),
     ] {
         let keys = v4::AccessKeys { id: Secret::new("k"), secret: Secret::new("s"), token: None };
         let signer = signers::V4Signer {
@@ -160,13 +205,13 @@ async fn a_part_is_unsigned_only_over_https_and_while_amazon_returns_its_crc() {
             endpoint: String::new(),
             advice: &ADVICE,
         };
-        let server = ReturnsCrcs::default();
+        let server = ReturnsCrcs { crcs, parts: Arc::default(), probes: Arc::default() };
         let s3 = signed_bucket(server.clone(), TrafficSettings::default(), dialect::S3.rules, Some(Arc::new(signer)));
-        let s3 = S3 { part_digests: PartDigests::new(is_amazon, url), ..s3 };
+        let s3 = S3 { part_digests: PartDigests::new(is_amazon, url, "top"), ..s3 };
         let new = NewObject { file_id: FileId([1; 16]), properties: Properties::default() };
         for number in 1..=6 {
             s3.put_part("f", "u", number, vec![Bytes::from_static(b"123456789")], &new).await.unwrap();
         }
-        assert_eq!(*server.0.lock(), expected);
+        assert_eq!((&server.parts.lock()[..], server.probes.lock().len()), (expected, 0), "{url}, {crcs:?}");
     }
 }
