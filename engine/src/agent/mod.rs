@@ -79,8 +79,6 @@ const MANY_TASKS: usize = 1_000;
 const RINGS_MAX: usize = 64;
 /// Transfers with stores have at most one part in this many of the memory tier in flight.
 const IN_FLIGHT_PART: u64 = 2;
-/// The part of that for ranges which a store is asked to copy. If it refuses, its adapter downloads them.
-const COPIED_BYTES_MAX: usize = 256 << 20;
 
 /// The state of a worker that its agent's tasks share.
 pub(crate) struct SharedWorkerState {
@@ -155,8 +153,8 @@ impl SharedWorkerState {
         let Member { worker, incarnation, .. } = config.registration.member;
         let client = ClientId::of_worker(worker, incarnation);
         let zone = config.registration.member.zone.clone();
-        let copied_bytes = citius_rpc::memory_budget(COPIED_BYTES_MAX) as u64;
-        let budget = Budget::new(config.registration.memory_bytes / IN_FLIGHT_PART, copied_bytes);
+        let memory = Arc::new(buffers::CacheMemory(Arc::clone(&config.cache)));
+        let budget = Budget::new(config.registration.memory_bytes / IN_FLIGHT_PART, Some(memory));
         Arc::new(Self {
             worker,
             incarnation,

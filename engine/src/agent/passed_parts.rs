@@ -4,7 +4,6 @@
 //! take turns, so the completion waits for a part that is under way, and does not send it again.
 
 use super::SharedWorkerState;
-use super::buffers::BufferRoom;
 use super::master::unexpected_outcome;
 use super::publication::{MASTER_TIMEOUT, Publication};
 use super::publish::final_failure;
@@ -111,7 +110,7 @@ impl SharedWorkerState {
         let _turn = sending.turn(number).await;
         let reservation = sending.share.reserve(claims.length, store.traffic()).await;
         let Some(upload) = self.upload_lacking(claims, name, number, &sending).await? else { return Ok(()) };
-        let content = self.content_of_part(claims).await?;
+        let content = self.content_of_part(claims, &sending.share).await?;
         let record = record_of(&upload)?;
         let sent = async {
             store.stage(&record.path, record.file_id, None).await?.put_part(&record, number.into(), content).await
@@ -189,7 +188,7 @@ impl SharedWorkerState {
     }
 
     /// Borrows the blocks of a part that are in this worker's memory, and reads the others into buffers, if those fit.
-    async fn content_of_part(&self, claims: &Claims) -> Result<Vec<Bytes>, Failure> {
+    async fn content_of_part(&self, claims: &Claims, share: &UploadShare) -> Result<Vec<Bytes>, Failure> {
         let mut content = Vec::new();
         for index in 0..block_count(claims.length, claims.block_bytes) as u32 {
             let length = block_length(claims.length, claims.block_bytes, index);
@@ -201,7 +200,7 @@ impl SharedWorkerState {
             let end = start + u64::from(length);
             for offset in (start..end).step_by(PAGE_BYTES) {
                 let piece = offset..end.min(offset + PAGE_BYTES as u64);
-                let room = BufferRoom::take(&self.cache, piece.end - piece.start);
+                let room = share.room_for_buffer(piece.end - piece.start);
                 if !room.fits() {
                     return Err(refusal("the worker's memory has no room for the part"));
                 }

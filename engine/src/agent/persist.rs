@@ -138,7 +138,7 @@ impl Attempt {
                 return Err(Failure::new(Status::Aborted, "the file was deleted, replaced or renamed"));
             }
             let end = source.length.min(start + PIECE_BYTES as u64);
-            let room = publication.room_for_buffer(end - start);
+            let room = publication.share.room_for_buffer(end - start);
             let bytes = room.fill(self.worker_state.read_unpersisted(source, start..end).await?);
             let is_small = source.length <= PUT_BYTES_MAX as u64;
             let written = if is_small { publication.write_whole(bytes).await } else { publication.write(bytes).await };

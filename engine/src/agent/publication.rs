@@ -13,7 +13,6 @@
 //! publications share the log writes and the fsyncs.
 
 use super::SharedWorkerState;
-use super::buffers::BufferRoom;
 use super::group_commit::{GroupCommit, Turn};
 use super::master::unexpected_outcome;
 use bytes::Bytes;
@@ -95,7 +94,7 @@ pub(super) struct Publication<'a> {
     /// The length of the file, if it is known already.
     length: Option<u64>,
     staged: Option<(Arc<dyn UnderStore>, StagedWrite)>,
-    share: UploadShare,
+    pub(super) share: UploadShare,
     is_upload_logged: bool,
     metadata: Metadata,
     /// The headers of the object, unless it has taken some from the source of a copy.
@@ -148,17 +147,6 @@ impl<'a> Publication<'a> {
             }
         };
         Ok(&mut self.staged.insert(staged).1)
-    }
-
-    /// Takes room for `bytes` that are about to be copied for this upload. If the memory has none, the upload's window
-    /// closes, so that it goes on with the one block that any transfer may have.
-    pub(super) fn room_for_buffer(&mut self, bytes: u64) -> BufferRoom {
-        let room = BufferRoom::take(&self.worker_state.cache, bytes);
-        if !room.fits() {
-            self.share = self.worker_state.budget.upload(FileId(self.id.0));
-            self.staged.iter_mut().for_each(|(_, staged)| staged.set_share(self.share.clone()));
-        }
-        room
     }
 
     /// Accepts the object's metadata from the writing client, which saves asking the master for it. It is ignored if

@@ -382,7 +382,7 @@ impl WrittenFile<'_> {
     }
 
     async fn read(&mut self, index: u32, range: Range<usize>, fill: Fill) -> Result<Bytes, Failure> {
-        self.worker_state.read_written(self.claims, (index, range), fill, &mut self.publication).await
+        self.worker_state.read_written(self.claims, (index, range), fill, &self.publication.share).await
     }
 
     /// Any failure is final, because the staged bytes then differ from the block.

@@ -1,11 +1,11 @@
 //! Gets the publisher the bytes of a file being written, from a shard of this worker or from another worker.
 
 use super::peers::{PeerRequest, shard_for};
-use super::publication::Publication;
 use super::{PEER_TIMEOUT, SharedWorkerState};
 use crate::index::verify_sectors;
 use crate::shard::keeps_blocks;
 use bytes::Bytes;
+use citius_understore::UploadShare;
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{BlockId, Claims, Failure, Member, Origin, ReadMode, Staged, Status};
 use std::ops::Range;
@@ -26,7 +26,7 @@ impl SharedWorkerState {
         claims: &Claims,
         (index, range): (u32, Range<usize>),
         fill: Fill,
-        publication: &mut Publication<'_>,
+        share: &UploadShare,
     ) -> Result<Bytes, Failure> {
         let Origin::Writer { epoch, .. } = claims.origin else {
             return Err(Failure::new(Status::PermissionDenied, "only a file being written can be staged"));
@@ -40,7 +40,7 @@ impl SharedWorkerState {
             return self.borrow_written(claims, owner.shard, (index, range), fill).await;
         }
         let peer = shard_for(member, claims.place, index);
-        let room = publication.room_for_buffer(range.len() as u64);
+        let room = share.room_for_buffer(range.len() as u64);
         let start = u64::from(index) * u64::from(claims.block_bytes);
         let mode = if fill == Fill::Sealed { ReadMode::Cache } else { ReadMode::Resident };
         let request = PeerRequest { claims, key: self.signing_key()?, mode, timeout: PEER_TIMEOUT };

@@ -5,24 +5,20 @@
 //! only the shares of its own transfers. Beyond that block, a request must fit into:
 //! - the budget, beside those of all transfers;
 //! - an equal share of the budget, and of the requests that its store allows now;
-//! - for an upload, its [`Window`]. That of a reader is kept by its client.
+//! - for an upload, its [`UploadWindow`]. That of a reader is kept by its client.
 //!
 //! Reads that a program waits for do not ask the budget. [`Ledger`] decides, without clock or lock.
 
-use std::{
-    collections::HashMap,
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-};
+use std::{collections::HashMap, pin::pin, sync::Arc};
 
-use citius_wire::{ClientId, Window, units::BLOCK_BYTES_DEFAULT};
+use citius_wire::{ClientId, units::BLOCK_BYTES_DEFAULT};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{FileId, Traffic};
+use crate::{
+    BufferMemory, BufferRoom, FileId, Traffic,
+    upload_window::{Departure, UploadWindow},
+};
 
 /// The bytes that any transfer may have in flight. A writer's memory is taken in whole blocks anyway.
 pub const SHARE_BYTES_MIN: u64 = BLOCK_BYTES_DEFAULT as u64;
@@ -39,7 +35,7 @@ pub struct Budget(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     ledger: Mutex<Ledger>,
-    buffered_bytes_max: u64,
+    memory: Option<Arc<dyn BufferMemory>>,
     released: Notify,
 }
 
@@ -92,21 +88,15 @@ impl Ledger {
 }
 
 impl Budget {
-    /// Creates a budget of `bytes_max`. Uploads from buffers outside the cache share `buffered_bytes_max` of it.
-    pub fn new(bytes_max: u64, buffered_bytes_max: u64) -> Self {
+    /// Creates a budget of `bytes_max`. The buffers of uploads count in `memory`, if there is one.
+    pub fn new(bytes_max: u64, memory: Option<Arc<dyn BufferMemory>>) -> Self {
         let ledger = Mutex::new(Ledger { bytes_max, ..Ledger::default() });
-        Self(Arc::new(Shared { ledger, buffered_bytes_max, released: Notify::new() }))
+        Self(Arc::new(Shared { ledger, memory, released: Notify::new() }))
     }
 
     /// Starts the upload of a file.
     pub fn upload(&self, file: FileId) -> UploadShare {
-        UploadShare(Arc::new(Upload {
-            budget: self.clone(),
-            file,
-            began: Instant::now(),
-            window: Mutex::default(),
-            is_buffered: AtomicBool::new(false),
-        }))
+        UploadShare(Arc::new(Upload { budget: self.clone(), file, began: Instant::now(), window: Mutex::default() }))
     }
 
     /// Waits until a reader may fetch `bytes` ahead. `shared_bytes` is from [`Budget::bytes_of_store`].
@@ -172,36 +162,48 @@ struct Upload {
     budget: Budget,
     file: FileId,
     began: Instant,
-    window: Mutex<Window>,
-    is_buffered: AtomicBool,
+    window: Mutex<UploadWindow>,
 }
 
+/// A part's bytes in flight, until this is dropped.
+#[derive(Debug)]
+pub struct PartInFlight(Reservation, Departure);
+
 impl UploadShare {
-    /// Records that bytes of this upload lie in buffers outside the cache.
-    pub fn note_buffered(&self) {
-        self.0.is_buffered.store(true, Relaxed);
+    /// Takes room for `bytes` that are about to be copied for this upload. If the memory has none, the window closes, so
+    /// that the upload goes on with the one block that any transfer may have.
+    pub fn room_for_buffer(&self, bytes: u64) -> BufferRoom {
+        let room = BufferRoom::take(self.0.budget.0.memory.clone(), bytes);
+        if !room.fits() {
+            self.0.window.lock().close();
+        }
+        room
     }
 
     /// Waits until a part of `bytes` may be sent to the store of `traffic`.
-    pub async fn reserve(&self, bytes: u64, traffic: &Traffic) -> Reservation {
-        let Upload { budget, file, window, is_buffered, .. } = &*self.0;
-        let limits = || {
-            let memory_bytes = if is_buffered.load(Relaxed) { budget.0.buffered_bytes_max } else { u64::MAX };
-            let own_bytes = SHARE_BYTES_MIN + window.lock().full_growth_bytes();
-            Limits { shared_bytes: Budget::bytes_of_store(traffic, bytes).min(memory_bytes), own_bytes }
-        };
-        budget.reserve((*file, None), bytes, limits).await
+    pub async fn reserve(&self, bytes: u64, traffic: &Traffic) -> PartInFlight {
+        let Upload { budget, file, began, window } = &*self.0;
+        window.lock().inherit(|| traffic.take_upload_window());
+        let limits =
+            || Limits { shared_bytes: Budget::bytes_of_store(traffic, bytes), own_bytes: window.lock().bytes() };
+        let reservation = budget.reserve((*file, None), bytes, limits).await;
+        PartInFlight(reservation, window.lock().depart(began.elapsed()))
     }
 
-    /// Ends the reservation of a part that the store has taken.
-    pub fn deliver(&self, part: Reservation) {
-        self.0.window.lock().record(part.bytes, self.0.began.elapsed());
-        drop(part);
+    /// Ends the flight of a part that the store has taken.
+    pub fn deliver(&self, PartInFlight(reservation, departure): PartInFlight) {
+        self.0.window.lock().deliver(departure, reservation.bytes, self.0.began.elapsed());
+    }
+
+    /// Leaves the window to the next upload to the store of `traffic`. All parts must have passed the link.
+    pub fn leave_window(&self, traffic: &Traffic) {
+        traffic.leave_upload_window(self.0.window.lock().bytes());
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use futures::FutureExt;
 
     use super::*;
@@ -216,7 +218,7 @@ mod tests {
 
     #[test]
     fn transfers_share_equally_and_none_is_shut_out() {
-        let budget = Budget::new(1024 * MIB, 0);
+        let budget = Budget::new(1024 * MIB, None);
         let mut first = take(&budget, 1);
         let second = take(&budget, 2);
         assert_eq!((first.len(), second.len()), (64, 4));
@@ -228,15 +230,48 @@ mod tests {
         assert!(ledger.bytes == 0 && ledger.accounts.is_empty(), "{ledger:?}");
     }
 
+    fn take_parts(share: &UploadShare, traffic: &Traffic) -> Vec<PartInFlight> {
+        std::iter::from_fn(|| tokio::task::unconstrained(share.reserve(8 * MIB, traffic)).now_or_never()).collect()
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn an_upload_from_buffers_keeps_to_their_limit() {
-        let (share, traffic) = (Budget::new(4096 * MIB, 128 * MIB).upload(FileId([1; 16])), Traffic::default());
-        let next = || tokio::task::unconstrained(share.reserve(8 * MIB, &traffic)).now_or_never();
-        let take = || std::iter::from_fn(next).collect::<Vec<_>>();
-        let round = || take().into_iter().map(|part| share.deliver(part)).count();
-        assert_eq!(round(), 8);
-        assert_eq!(round(), 192, "three quarters of the store's requests");
-        share.note_buffered();
-        assert_eq!(round(), 16);
+    async fn one_upload_begins_with_the_window_that_another_has_just_left() {
+        let (budget, traffic) = (Budget::new(4096 * MIB, None), Traffic::default());
+        let first_round = || take_parts(&budget.upload(FileId([2; 16])), &traffic).len();
+        let share = budget.upload(FileId([1; 16]));
+        take_parts(&share, &traffic).into_iter().for_each(|part| share.deliver(part));
+        share.leave_window(&traffic);
+        assert_eq!([first_round(), first_round()], [128, 8]);
+        share.leave_window(&traffic);
+        tokio::time::sleep(2 * crate::upload_window::TIME_MAX).await;
+        assert_eq!(first_round(), 8);
+    }
+
+    /// Has room for 100 bytes.
+    impl BufferMemory for Mutex<u64> {
+        fn take(&self, bytes: u64) -> bool {
+            *self.lock() += bytes;
+            *self.lock() <= 100
+        }
+
+        fn give_back(&self, bytes: u64) {
+            *self.lock() -= bytes;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_whose_buffers_do_not_fit_goes_on_with_one_block() {
+        let (memory, traffic) = (Arc::new(Mutex::new(0)), Traffic::default());
+        let share = Budget::new(4096 * MIB, Some(memory.clone())).upload(FileId([1; 16]));
+        let take = || take_parts(&share, &traffic);
+        let deliver = |parts: Vec<_>| parts.into_iter().map(|part| share.deliver(part)).count();
+        let buffer = share.room_for_buffer(100).fill(Bytes::new());
+        assert_eq!([(); 3].map(|()| deliver(take())), [8, 128, 192], "at most three quarters of the store's requests");
+        let earlier = take();
+        assert!(!share.room_for_buffer(1).fits());
+        deliver(earlier);
+        assert_eq!(take().len(), 8);
+        drop(buffer);
+        assert_eq!(*memory.lock(), 0);
     }
 }

@@ -25,6 +25,7 @@
 //! | `read_only.rs` | wraps a store and refuses changes |
 //! | `bridge.rs` | [`Bridge`]: fetches for threads that must not block |
 //! | `budget.rs` | [`Budget`]: the bytes that a worker's transfers have in flight |
+//! | `upload_window.rs`, `buffers.rs` | the limits of an upload within that: the speed of its link, and the worker's memory |
 //! | `name_order.rs` | converts key order to name order in bounded memory |
 //! | `traffic/` | [`Traffic`]: concurrency limit, retries, circuit breaker, bandwidth limit and counters of a mount |
 //! | `outage.rs` | [`Outage`]: lets callers with an older answer stop waiting for a store that is away |
@@ -38,6 +39,7 @@ pub mod alias;
 mod bridge;
 mod bucket;
 mod budget;
+mod buffers;
 mod catalog;
 mod diagnose;
 mod disk_claim;
@@ -56,6 +58,7 @@ mod spelling;
 mod staged;
 mod store;
 mod traffic;
+mod upload_window;
 
 pub use account::{act_for, current_user};
 pub use bridge::{Bridge, FetchJob, QUEUED_MAX, Rejected};
@@ -63,7 +66,8 @@ pub use bucket::{
     ATTRIBUTES_BYTES_MAX, ATTRIBUTES_TREE, AttributeListing, AttributeObject, Bucket, CONTENT_HEADERS,
     CONTENT_TYPE_DEFAULT, DESCRIBES_COPY, ObjectMetadata, TAGS, USER_METADATA_PREFIX, content_type_of,
 };
-pub use budget::{Budget, Reservation, SHARE_BYTES_MIN, UploadShare};
+pub use budget::{Budget, PartInFlight, Reservation, SHARE_BYTES_MIN, UploadShare};
+pub use buffers::{BufferMemory, BufferRoom};
 pub use catalog::Catalog;
 pub use citius_wire::{
     Acl, AclEntry, AclTag, AttributeChange, Attributes, LABEL_PROPERTY, Label, POSIX_PROPERTIES, SUCCESS_MARKER,

@@ -54,7 +54,7 @@ use std::{
     future::pending,
     num::NonZeroUsize,
     ops::Range,
-    sync::{Arc, OnceLock, atomic::AtomicBool},
+    sync::{Arc, OnceLock},
 };
 
 use async_trait::async_trait;
@@ -114,8 +114,6 @@ struct Inner {
     copies: KnownCopies,
     copy_memory: CopyMemory,
     markers: KnownMarkers,
-    /// Whether the store has given a part a tag that does not follow from its content.
-    has_opaque_tags: AtomicBool,
     long_segments: LongSegments,
     /// Recent HEAD responses by path, each with the time at which it arrived.
     seen_objects: Mutex<LruCache<String, (Head, Instant)>>,
@@ -164,7 +162,6 @@ impl ObjectStore {
             copies: KnownCopies::default(),
             copy_memory: CopyMemory::default(),
             markers: KnownMarkers::default(),
-            has_opaque_tags: AtomicBool::new(false),
             long_segments: LongSegments::default(),
             seen_objects: Mutex::new(LruCache::sparse(SEEN_OBJECTS_MAX)),
             tree_top_bytes: OnceLock::new(),

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    future::poll_fn,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -18,7 +19,7 @@ use super::{
     *,
 };
 use crate::object::{DigestKind, ObjectStore};
-use citius_understore::{StagedBody, StorePath, TrafficSettings, UnderStore, VersionToken};
+use citius_understore::{StorePath, TrafficSettings, UnderStore, VersionToken};
 
 const MIB: usize = 1 << 20;
 /// Less than the time limit of a request.
@@ -62,8 +63,20 @@ fn content() -> Bytes {
 
 #[async_trait]
 impl HttpService for Uneven {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let answer = Response::builder();
+        if request.method() == Method::HEAD {
+            return Ok(answer.status(404).body(Bytes::new().into()).unwrap());
+        }
+        if request.uri().query() == Some("uploadId=u") {
+            let frame = poll_fn(|context| Pin::new(request.body_mut()).poll_frame(context)).await;
+            let named = String::from_utf8(frame.unwrap()?.into_data().unwrap().into()).unwrap();
+            let (status, body) = match self.tags.lock().values().all(|tag| named.contains(&format!(">{tag}</ETag>"))) {
+                true => (200, "<CompleteMultipartUploadResult><ETag>v</ETag></CompleteMultipartUploadResult>"),
+                false => (400, "<Error><Code>InvalidPart</Code></Error>"),
+            };
+            return Ok(answer.status(status).body(Bytes::from(body).into()).unwrap());
+        }
         if request.method() == Method::POST {
             let begun = "<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>";
             return Ok(answer.body(Bytes::from(begun).into()).unwrap());
@@ -126,16 +139,25 @@ async fn a_late_head_and_a_stalled_body_are_requested_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_part_is_sent_again_and_the_upload_names_the_tag_that_the_store_keeps() {
-    for (flaw, requests, has_waited) in [(Flaw::None, 72, false), (Flaw::OpaqueTags, 74, true)] {
+    let (none, long) = (Duration::ZERO, 2 * SLOW);
+    for (flaw, before_seal, after_seal, requests) in [
+        (Flaw::None, none, none, 72),
+        (Flaw::None, none, long, 72),
+        (Flaw::OpaqueTags, none, none, 72),
+        (Flaw::OpaqueTags, long, none, 74),
+        (Flaw::OpaqueTags, none, long, 74),
+    ] {
         let ((server, store), start) = (mount(flaw), tokio::time::Instant::now());
         let mut staged = store.stage(&StorePath::parse("f").unwrap(), FileId([1; 16]), None).await.unwrap();
         for _ in 0..70 {
             staged.write(content()).await.unwrap();
         }
-        let StagedBody::Upload { parts, .. } = staged.seal().await.unwrap().body else { panic!("it has no parts") };
-        assert_eq!((*server.requests.lock(), start.elapsed() >= SLOW), (requests, has_waited));
-        sleep(2 * SLOW).await;
-        assert_eq!(BTreeMap::from_iter(parts.into_iter().map(|part| (part.number, part.tag))), *server.tags.lock());
+        sleep(before_seal).await;
+        staged.seal().await.unwrap();
+        sleep(after_seal).await;
+        staged.publish(&Condition::Any).await.unwrap();
+        assert_eq!(*server.requests.lock(), requests, "{flaw:?}");
+        assert!(start.elapsed() < before_seal + after_seal + SLOW, "{flaw:?}");
     }
 }
 

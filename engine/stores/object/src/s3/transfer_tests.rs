@@ -105,7 +105,7 @@ fn without_hedging() -> TrafficSettings {
 }
 
 fn budget() -> Budget {
-    Budget::new(16 << 30, 0)
+    Budget::new(16 << 30, None)
 }
 
 async fn upload(store: &ObjectStore, budget: &Budget, file: u8, blocks: usize) -> Result<()> {
@@ -135,18 +135,18 @@ async fn one_reader_reaches_128_requests_and_falls_back() {
     server.check_adapts(async { try_join_all(reads).await.map(drop) }).await;
 }
 
-/// With many parts in flight on 8 MiB/s, each would run into its time limit.
+/// With many parts in flight on 8 MiB/s, each would run into its time limit. The window holds 20 seconds.
 #[tokio::test(start_paused = true)]
 async fn a_slow_link_gets_few_parts_at_once() {
     let server = Distant::default();
     server.0.lock().request_time = Duration::from_secs(1);
     upload(&server.mount(), &budget(), 1, 40).await.unwrap();
-    assert!(server.0.lock().most_in_flight <= 16, "{server:?}");
+    assert!(server.0.lock().most_in_flight <= 20, "{server:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn writers_keep_to_one_budget() {
-    let (server, budget) = (Distant::default(), Budget::new(512 * MIB, 0));
+    let (server, budget) = (Distant::default(), Budget::new(512 * MIB, None));
     let store = server.mount();
     try_join_all((1..=4).map(|file| upload(&store, &budget, file, 40))).await.unwrap();
     assert_eq!(server.0.lock().most_in_flight, 64);

@@ -7,11 +7,12 @@
 
 use std::{ops::Range, sync::Arc};
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{Sent, StagedObject, UploadTarget, retry_while_unavailable};
 use crate::object::{Inner, protocol::Object, version_text};
-use citius_understore::{Error, PARTS_MAX, Part, Result, StorePath, VersionToken};
+use citius_understore::{Error, PARTS_MAX, Part, Result, StorePath, UploadShare, VersionToken};
 
 /// A file that consists of one range of at most this size is downloaded and uploaded again, which is faster than a
 /// multipart upload with a server-side copy.
@@ -87,9 +88,8 @@ impl StagedObject {
     }
 
     async fn read_range(&mut self, copied: CopiedRange) -> Result<()> {
-        self.share.note_buffered();
-        let content = self.inner.read_range(&copied).await?;
-        self.buffer(content.into()).await
+        let content = self.inner.read_range(&copied, &self.share).await?;
+        self.buffer(content).await
     }
 
     async fn copy_part(&mut self, copied: CopiedRange) -> Result<()> {
@@ -97,10 +97,9 @@ impl StagedObject {
         if self.sources.last().is_none_or(|last| last.key != *key || last.object.version != object.version) {
             self.sources.push(Arc::clone(&copied.source));
         }
-        // The part is downloaded if the store refuses to copy it.
-        self.share.note_buffered();
+        let share = self.share.clone();
         self.start_next_part(|inner, upload, number| async move {
-            inner.copy_part(&upload, number, &copied).await.map(|part| Sent::fixed(vec![part]))
+            inner.copy_part(&upload, number, &copied, &share).await.map(|part| Sent::fixed(vec![part]))
         })
         .await
     }
@@ -119,19 +118,26 @@ impl Inner {
         if found.version == object.version { Ok(()) } else { Err(Error::VersionChanged { path: key.clone() }) }
     }
 
-    async fn read_range(&self, CopiedRange { source, range }: &CopiedRange) -> Result<Vec<u8>> {
-        retry_while_unavailable(|| self.read_piece(&source.key, &source.object, range)).await
+    async fn read_range(&self, copied: &CopiedRange, share: &UploadShare) -> Result<Bytes> {
+        let (Source { key, object }, room) = (&*copied.source, share.room_for_buffer(copied.len()));
+        Ok(room.fill(retry_while_unavailable(|| self.read_piece(key, object, &copied.range)).await?.into()))
     }
 
     /// Copies a range as one part. If the store turns out not to support that, the range is downloaded and sent
     /// instead.
-    async fn copy_part(&self, upload: &UploadTarget, number: u32, copied: &CopiedRange) -> Result<Part> {
+    async fn copy_part(
+        &self,
+        upload: &UploadTarget,
+        number: u32,
+        copied: &CopiedRange,
+        share: &UploadShare,
+    ) -> Result<Part> {
         let Source { key, object } = &*copied.source;
         let copy =
             || self.protocol.copy_part(key, object, &upload.key, &upload.upload_id, number, copied.range.clone());
         match retry_while_unavailable(copy).await {
             Err(Error::NotSupported { .. }) => {
-                Ok(self.send_part(upload, number, vec![self.read_range(copied).await?.into()]).await?.0)
+                self.send_part(upload, number, vec![self.read_range(copied, share).await?]).await
             }
             part => part,
         }

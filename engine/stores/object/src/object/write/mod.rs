@@ -38,8 +38,8 @@ use tokio::task::JoinHandle;
 use self::appending::Append;
 use self::copied_ranges::{COPIED_BYTES_MIN, CopiedRange, Source};
 pub(super) use self::passed_parts::can_join;
-use self::sending::Sent;
 pub(super) use self::sending::UploadTarget;
+use self::sending::{Sent, Unsettled};
 use super::{
     Inner,
     parts::PartSizes,
@@ -102,6 +102,7 @@ pub(super) struct StagedObject {
     replaceable: BTreeSet<u32>,
     next_number: u32,
     in_flight: FuturesUnordered<JoinHandle<Result<Sent>>>,
+    unsettled: FuturesUnordered<Unsettled>,
     sealed: Option<StagedRecord>,
     /// Whether a publication may have succeeded, or may still succeed.
     may_be_published: bool,
@@ -137,6 +138,7 @@ impl StagedObject {
             replaceable: BTreeSet::new(),
             next_number: 1,
             in_flight: FuturesUnordered::new(),
+            unsettled: FuturesUnordered::new(),
             sealed: None,
             may_be_published: false,
         })
@@ -259,6 +261,9 @@ impl StagedObject {
         let upload_id = self.upload_id().await?;
         self.collect_parts().await?;
         self.check_sources().await?;
+        if self.sources.is_empty() {
+            self.share.leave_window(&self.inner.traffic);
+        }
         let parts = ordered_parts(&self.path, std::mem::take(&mut self.parts))?;
         let sent: u64 = parts.iter().map(|part| part.len).sum();
         if sent != self.len {
@@ -421,11 +426,12 @@ impl Staged for StagedObject {
             // This attempt failed for certain, but an earlier one may still succeed.
             self.may_be_published = was_tried;
         }
-        if !self.drop_tags_after(&error) {
+        let has_other_parts = !error.refuses_publication() && self.settle_parts().await.unwrap_or(false);
+        if !has_other_parts && !self.drop_tags_after(&error) {
             return Err(error);
         }
-        // Retry without the tags. If the first request may still take effect, report its error, because a refusal of
-        // the retry would wrongly say that nothing was published.
+        // Retry with the final tags of the parts, or without the object's tags. If the first request may still take
+        // effect, report its error, because a refusal of the retry would wrongly say that nothing was published.
         self.publish(condition).await.map_err(|second| if error.refuses_publication() { second } else { error })
     }
 
@@ -433,6 +439,7 @@ impl Staged for StagedObject {
         for task in &self.in_flight {
             task.abort();
         }
+        self.unsettled.clear();
         let Some(upload_id) = self.upload_id.take() else { return Ok(()) };
         match &self.sealed {
             // Do not simply abort the upload: an earlier request to publish it may still succeed, and would need its

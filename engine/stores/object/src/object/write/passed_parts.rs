@@ -26,7 +26,7 @@ impl StagedObject {
     /// See [`citius_understore::Staged::put_part`].
     pub(super) async fn pass_part(&self, upload: &StagedRecord, number: u32, content: Vec<Bytes>) -> Result<String> {
         let target = self.upload_target(self.id_of(upload)?);
-        self.inner.send_part(&target, number, content).await.map(|(part, _)| part.tag)
+        self.inner.send_part(&target, number, content).await.map(|part| part.tag)
     }
 
     /// See [`citius_understore::Staged::take_parts`].

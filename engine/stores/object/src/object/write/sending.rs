@@ -1,7 +1,9 @@
 //! Cuts a write into parts, and sends as many of them at once as its share of the worker's budget allows.
 //!
-//! A slow part is sent a second time. The request that loses may still land, even after the winner. That is harmless
-//! only if both give the part the same tag, which the completion must name.
+//! A slow part is sent a second time. The request that loses may still land, even after the winner. It has the same
+//! content, but may give the part another tag, which the completion must name. Such a part is *unsettled* until a third
+//! request has followed both. A write does not wait for that: it names the winner's tag, and if the store refuses the
+//! completion, it settles its parts and completes again.
 
 use std::{
     pin::pin,
@@ -12,12 +14,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, TryStreamExt, future::select, stream};
-use tokio::task::JoinError;
+use futures::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::{RemoteHandle, select},
+    stream,
+};
+use tokio::{sync::oneshot, task::JoinError};
 
 use super::{StagedObject, retry_while_unavailable};
 use crate::object::{DigestKind, Inner, parts::PartSizes, properties::NewObject, protocol::Object};
-use citius_understore::{Direction, Error, PARTS_MAX, Part, Result, SHARE_BYTES_MIN};
+use citius_understore::{Direction, Error, PARTS_MAX, Part, Result, SHARE_BYTES_MIN, StagedBody, StagedRecord};
 
 /// An upload that is being filled.
 pub(in crate::object) struct UploadTarget {
@@ -31,12 +37,16 @@ pub(super) struct Sent {
     parts: Vec<Part>,
     /// Whether no request for them can still land, and so undo a replacement.
     is_replaceable: bool,
+    unsettled: Option<Unsettled>,
 }
+
+/// The task that gives a part its final tag.
+pub(super) type Unsettled = RemoteHandle<Result<Part>>;
 
 impl Sent {
     /// Parts that cannot be replaced.
     pub(super) fn fixed(parts: Vec<Part>) -> Self {
-        Self { parts, is_replaceable: false }
+        Self { parts, is_replaceable: false, unsettled: None }
     }
 }
 
@@ -84,28 +94,53 @@ impl StagedObject {
         make: impl FnOnce(Arc<Inner>, UploadTarget, u32) -> F,
     ) -> Result<()> {
         let upload_id = self.upload_id().await?;
-        let reservation = self.share.reserve(self.part_sizes.part_bytes(number), &self.inner.traffic).await;
+        let bytes = self.part_sizes.part_bytes(number);
+        let reservation = self.share.reserve(bytes, &self.inner.traffic).await;
         while let Some(Some(done)) = self.in_flight.next().now_or_never() {
             self.note_done(done)?;
         }
         let (part, share) = (make(Arc::clone(&self.inner), self.upload_target(upload_id), number), self.share.clone());
-        self.in_flight.push(tokio::spawn(async move { part.await.inspect(|_| share.deliver(reservation)) }));
+        self.in_flight.push(tokio::spawn(async move {
+            let sent = part.await?;
+            // A short last part would make the link look faster than it is.
+            if sent.parts.iter().all(|part| part.len >= bytes) {
+                share.deliver(reservation);
+            }
+            Ok(sent)
+        }));
         Ok(())
     }
 
-    /// Waits for all parts in flight.
+    /// Waits until the store has taken all parts.
     pub(super) async fn collect_parts(&mut self) -> Result<()> {
         while let Some(done) = self.in_flight.next().await {
             self.note_done(done)?;
+        }
+        while let Some(Some(settled)) = self.unsettled.next().now_or_never() {
+            replace_part(&mut self.parts, settled?);
         }
         Ok(())
     }
 
     pub(super) fn note_done(&mut self, done: Result<Result<Sent>, JoinError>) -> Result<()> {
-        let Sent { parts, is_replaceable } = done.map_err(|error| Error::store(self.path.as_str(), error))??;
+        let Sent { parts, is_replaceable, unsettled } =
+            done.map_err(|error| Error::store(self.path.as_str(), error))??;
         self.replaceable.extend(parts.iter().filter(|_| is_replaceable).map(|part| part.number));
         self.parts.extend(parts);
+        self.unsettled.extend(unsettled);
         Ok(())
+    }
+
+    /// Waits for the unsettled parts of a sealed upload. Returns whether that has changed a tag in its record.
+    pub(super) async fn settle_parts(&mut self) -> Result<bool> {
+        let Some(StagedRecord { body: StagedBody::Upload { parts, .. }, .. }) = &mut self.sealed else {
+            return Ok(false);
+        };
+        let mut has_changed = false;
+        while let Some(settled) = self.unsettled.try_next().await? {
+            has_changed |= replace_part(parts, settled);
+        }
+        Ok(has_changed)
     }
 }
 
@@ -118,17 +153,35 @@ impl Inner {
         number: u32,
         content: Vec<Bytes>,
     ) -> Result<Sent> {
-        let retries = self.traffic.retries();
-        let (part, attempts) = self.send_part(&upload, number, content).await?;
-        Ok(Sent { parts: vec![part], is_replaceable: attempts == 1 && self.traffic.retries() == retries })
+        let (won, winner) = oneshot::channel();
+        let mut sending = Box::pin(async move {
+            let retries = self.traffic.retries();
+            let (part, attempts) = self.send_hedged(&upload, number, content, |part| drop(won.send(part))).await?;
+            Ok::<_, Error>((part, attempts == 1 && self.traffic.retries() == retries))
+        });
+        tokio::select! {
+            biased;
+            sent = &mut sending => sent.map(|(part, is_replaceable)| Sent { is_replaceable, ..Sent::fixed(vec![part]) }),
+            Ok(part) = winner => {
+                let (task, unsettled) = sending.map(|sent| sent.map(|(part, _)| part)).remote_handle();
+                tokio::spawn(task);
+                Ok(Sent { unsettled: Some(unsettled), ..Sent::fixed(vec![part]) })
+            }
+        }
     }
 
-    /// Sends a part, and also returns how often it was passed to the protocol.
-    pub(super) async fn send_part(
+    /// Sends a part, and waits for its final tag.
+    pub(super) async fn send_part(&self, upload: &UploadTarget, number: u32, content: Vec<Bytes>) -> Result<Part> {
+        self.send_hedged(upload, number, content, drop).await.map(|(part, _)| part)
+    }
+
+    /// The same, and also returns how often the part was passed to the protocol. `on_unsettled` gets the winner's tag.
+    async fn send_hedged(
         &self,
         upload: &UploadTarget,
         number: u32,
         content: Vec<Bytes>,
+        on_unsettled: impl FnOnce(Part),
     ) -> Result<(Part, u32)> {
         let UploadTarget { key, upload_id, new } = upload;
         let len = content.iter().map(|bytes| bytes.len() as u64).sum();
@@ -142,13 +195,12 @@ impl Inner {
             };
             retry_while_unavailable(put).await.inspect(|_| self.traffic.count_written(len))
         };
-        let may_hedge = self.protocol.takes_parts_twice() && !self.has_opaque_tags.load(Relaxed);
         let hedge = self.traffic.hedge(Direction::Up, len);
         let mut first = pin!(put());
         tokio::select! {
             biased;
             part = &mut first => return part.inspect(|_| hedge.record_answer()).map(counted),
-            () = hedge.until_due(len), if may_hedge => {}
+            () = hedge.until_due(len), if self.protocol.takes_parts_twice() => {}
         }
         let second = pin!(put());
         let (part, loser) = match select(first, second).await.factor_first() {
@@ -162,7 +214,7 @@ impl Inner {
             return Ok(counted(part));
         }
         // It is unknown which of the two the store keeps, so a third request follows both.
-        self.has_opaque_tags.store(true, Relaxed);
+        on_unsettled(part);
         if let Some(loser) = loser {
             drop(loser.await);
         }
@@ -193,10 +245,16 @@ impl Inner {
             start = range.end;
             parts.push(async move {
                 let content = retry_while_unavailable(|| self.read_piece(from, object, &range)).await?;
-                self.send_part(upload, number, vec![content.into()]).await.map(|(part, _)| part)
+                self.send_part(upload, number, vec![content.into()]).await
             });
         }
         let at_once = SHARE_BYTES_MIN.div_ceil(sizes.part_bytes(number.max(1)));
         stream::iter(parts).buffered(at_once as usize).try_collect().await
     }
+}
+
+/// Returns whether that has changed a tag.
+fn replace_part(parts: &mut [Part], new: Part) -> bool {
+    let old = parts.iter_mut().find(|old| old.number == new.number && old.tag != new.tag);
+    old.map(|old| *old = new).is_some()
 }
