@@ -180,6 +180,10 @@ impl FileState {
             rest = later;
             let count = version.info.length.saturating_sub(*offset).min(buffer.len() as u64) as usize;
             total += count;
+            if count > 0 && run.end - run.start > version.info.block_bytes.into() {
+                // The ring tells the workers' memory, without which only a few blocks would be requested at once.
+                version.routes(client, budget.socket_deadline(client)).await?;
+            }
             let outlook = Outlook::NeededUntil(run.end);
             for (offset, buffer) in split(*offset, &mut buffer[..count], |offset| version.block_end(offset)) {
                 let sequence_bytes = self.note_read(version, &(offset..offset + buffer.len() as u64), outlook);
