@@ -462,14 +462,17 @@ impl FileState {
 
     /// Maps a block ahead of its reader. Errors are ignored, since the reader will meet them.
     pub(crate) fn map_in_background(self: &Arc<Self>, index: u32) {
+        // If the lock is held, another call is mapping the block already.
+        let is_wanted = |slot: &&Arc<Slot>| {
+            !slot.is_unmappable.get() && slot.try_read().is_none() && slot.map_lock.try_lock().is_some()
+        };
+        if self.current().slots.get_or_make(index, &self.client.blocks).filter(is_wanted).is_none() {
+            return;
+        }
         let file = Arc::clone(self);
         drop(self.client.config.runtime.spawn(Box::pin(async move {
             let (version, deadline) = (file.current(), file.client.transfer_deadline());
-            let Some(slot) = version.slots.get_or_make(index, &file.client.blocks) else { return };
-            // If the lock is held, another call is mapping the block already.
-            if slot.is_unmappable.get() || slot.try_read().is_some() || slot.map_lock.try_lock().is_none() {
-                return;
-            }
+            let Some(slot) = version.slots.get_or_make(index, &file.client.blocks).filter(is_wanted) else { return };
             let is_local = file.is_local(version, index, deadline).await.unwrap_or(false);
             if is_local && file.map_block(version, index, slot, deadline).await.is_ok() {
                 add(&file.client.stats.readaheads, 1);
