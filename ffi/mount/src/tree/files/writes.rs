@@ -60,7 +60,9 @@ impl Vfs {
         }
         if let Some(path) = self.last_path(id).filter(|_| flags.is_appender()) {
             self.check_loss(&path, Loss::Appended).await?;
-        } else if !flags.truncates
+        }
+        if !flags.truncates
+            && !flags.is_appender()
             && let Some(published) = file.opened()?.published().await?
         {
             if let Some(path) = self.last_path(id).filter(|_| flags.can_write) {
