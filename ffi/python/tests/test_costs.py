@@ -141,7 +141,9 @@ def test_concurrent_creates_make_their_directory_once(distant):
 
 def test_a_program_reports_its_last_reads_when_it_exits(tmp_path):
     with costs.lake(tmp_path) as lake:
-        lake.direct.client().put_object(Bucket=lake.direct.name, Key="file", Body=bytes(4 << 20))
+        (tmp_path / "file").write_bytes(bytes(4 << 20))
+        lake.cluster.run("cp", f"file:{tmp_path}/file", "/lake/file")
+        lake.cluster.run("free", "/lake/file")
         script = "import citius; client = citius.connect(); client.read_files(['/lake/file'])"
         variables = {**os.environ, "CITIUS_HOME": str(lake.cluster.home)}
         subprocess.run([sys.executable, "-c", script], env=variables, check=True)
