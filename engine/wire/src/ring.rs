@@ -32,7 +32,7 @@ pub struct Member {
     pub host: String,
     /// Number of shards.
     pub shards: u16,
-    /// Its share of the blocks relative to the other workers: the size of all its tiers in pages of 2 MiB.
+    /// Its share of the blocks relative to the other workers: the bytes that it can cache, in pages of 2 MiB.
     pub weight: u64,
     /// The part of `weight` that only disks have room for.
     #[rkyv(with = crate::Added<53>)]

@@ -99,8 +99,8 @@ impl AsyncFile {
 
 impl AsyncClient {
     /// Call this before a file is changed, so that an outdated read does not end in a lost update. The calls of this client
-    /// check by themselves. With `async-through`, only the master's cache is asked: the change then has the cached version as
-    /// its condition.
+    /// check by themselves. With `async-through`, only an append asks the store. Any other change is checked against the
+    /// master's cache, and has the cached version as its condition.
     ///
     /// # Errors
     /// `Conflict` if another program had changed the file in its under-store before the calling process last read it, or
