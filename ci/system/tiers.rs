@@ -200,7 +200,11 @@ fn a_disk_that_hangs_is_passed_by_and_named_until_it_answers() {
     });
     assert!(local.run(&["cat", "/data/read"]) == content && local.run(&["cat", "/data/loaded"]) == content);
     assert_degraded(&local, "(tier ssd) of the worker", "citius_device_hung");
-    assert!(local.text(&["cluster"]).contains(" HUNG "));
+    // Unlike a real one, this disk still takes writes, and counts as working for a moment after each.
+    poll("the disk is marked", || {
+        let cluster = local.text(&["cluster"]);
+        cluster.contains(" HUNG ").then_some(()).ok_or(cluster)
+    });
     let open = |path| std::fs::File::options().read(true).write(true).open(path).unwrap();
     let _writers = Vec::from_iter(blocks.iter().map(|path| open(path.with_extension("pipe"))));
     wait_for_warning(&client, "does not answer", false);
