@@ -77,6 +77,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "citius",
         &[
             "citius-engine",
+            "citius-rpc",
             "citius-slow-log",
             "citius-tls",
             "citius-api",

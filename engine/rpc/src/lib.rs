@@ -47,7 +47,7 @@ mod tokio;
 mod waits;
 
 #[cfg(feature = "tokio")]
-pub use self::tokio::Tokio;
+pub use self::tokio::{Tokio, end_runtime};
 pub use batching::SharedCall;
 pub use channel::Channel;
 pub use checksum::{SectorCrcs, sector_crcs, verify_sectors};

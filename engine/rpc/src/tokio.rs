@@ -10,10 +10,26 @@ use futures::future::BoxFuture;
 use rustix::io::Errno;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, OwnedFd};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::unix::pipe::Receiver;
+
+/// How long an ending runtime waits for a thread that is stuck, as in a DNS lookup or on a hung disk.
+const THREADS_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Ends a runtime, also from a task of another one, and leaves stuck threads behind.
+///
+/// `Runtime::shutdown_background` would detach the other threads while they exit. glibc can then read a stack that it has
+/// just unmapped (its bug 19951), and the process dies of SIGSEGV.
+pub fn end_runtime(runtime: tokio::runtime::Runtime) {
+    let end = move || runtime.shutdown_timeout(THREADS_TIMEOUT);
+    if tokio::runtime::Handle::try_current().is_err() {
+        return end();
+    }
+    // Tokio forbids this wait on a thread that runs tasks.
+    drop(std::thread::scope(|scope| scope.spawn(end).join()));
+}
 
 /// The tokio runtime of the calling task.
 #[derive(Clone, Copy, Debug)]

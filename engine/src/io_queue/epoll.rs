@@ -244,9 +244,8 @@ impl Threads {
 }
 
 impl Drop for Threads {
-    /// Does not wait for the threads, because one of them may be stuck on a hung disk.
     fn drop(&mut self) {
-        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+        self.0.take().into_iter().for_each(citius_rpc::end_runtime);
     }
 }
 

@@ -70,6 +70,7 @@ pub(crate) fn run(Cli { global, command }: &mut Cli) -> Result<(), CliError> {
         None => connect_for(command, global, &addresses).map(|client| connected.get_or_init(|| client)),
     };
     let result = dispatch(client, global, command, &spellings);
+    // The client is dropped before the process exits, and so would not report by itself.
     connected.get().inspect(|client| client.report_last_calls());
     result.map_err(|error| match connected.get() {
         Some(client) => hub::explain_missing(client, error),
@@ -199,8 +200,7 @@ fn dispatch<'a>(
 fn block_on<T>(work: impl Future<Output = T>) -> std::io::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(work);
-    // Shut down without waiting for threads that are stuck in a DNS lookup or a file system call.
-    runtime.shutdown_background();
+    citius_rpc::end_runtime(runtime);
     Ok(result)
 }
 

@@ -94,7 +94,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<ExitCode, CliEr
     let status = child::run(&mut command)?;
     let totals = runtime.block_on(gateway.totals(counters.finish()));
     runtime.block_on(gateway.cache.withdraw_keys());
-    runtime.shutdown_background();
+    citius_rpc::end_runtime(runtime);
 
     if !global.quiet {
         print_totals(global, &totals);
