@@ -370,15 +370,21 @@ impl Draft {
         self.spool.overlay(offset, buffer)
     }
 
-    /// A POSIX mount checks earlier reads itself, when the process opens or empties the file.
-    async fn check_earlier_read(&self, loss_of: fn(FileKey) -> Loss) -> Result<(), Error> {
-        let loss = self.file.version().filter(|_| matches!(self.owner, Owner::Program)).map(|it| loss_of(it.key));
-        let Some(loss) = loss.filter(|&loss| loss == Loss::REPLACED || !self.is_dirty()) else { return Ok(()) };
+    /// The version that a program changes. A POSIX mount checks earlier reads itself, when the process opens or empties the file.
+    fn version_to_guard(&self) -> Option<FileKey> {
+        self.file.version().filter(|_| matches!(self.owner, Owner::Program)).map(|version| version.key)
+    }
+
+    async fn check_earlier_read(&self, loss: Loss) -> Result<(), Error> {
         self.file.client.check_earlier_read(&self.file.path, loss, self.options.write_type).await
     }
 
     async fn write_bytes(&mut self, bytes: &[u8], offset: Option<u64>) -> Result<(), Error> {
-        self.check_earlier_read(if offset.is_some() { Loss::Edited } else { |_| Loss::Appended }).await?;
+        match self.version_to_guard().filter(|_| !self.is_dirty()) {
+            Some(version) if offset.is_some() => self.check_earlier_read(Loss::Edited(version)).await?,
+            Some(_) => self.file.client.check_before_append(&self.file.path).await,
+            None => {}
+        }
         let count = bytes.len() as u64;
         let progress = Progress { streamed: self.streamed(), spooled_bytes: self.spool.bytes() };
         let route = self.state.write(offset, count, progress).map_err(|refusal| self.explain(refusal))?;
@@ -416,7 +422,11 @@ impl Draft {
     }
 
     async fn resize(&mut self, length: u64) -> Result<(), Error> {
-        self.check_earlier_read(if length == 0 { |_| Loss::REPLACED } else { Loss::Edited }).await?;
+        match self.version_to_guard() {
+            Some(_) if length == 0 => self.check_earlier_read(Loss::REPLACED).await?,
+            Some(version) if !self.is_dirty() => self.check_earlier_read(Loss::Edited(version)).await?,
+            _ => {}
+        }
         match self.state.resize(length, self.streamed()).map_err(|refusal| self.explain(refusal))? {
             Resize::Nothing => return Ok(()),
             Resize::CutSpool => {}

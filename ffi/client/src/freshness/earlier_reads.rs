@@ -31,8 +31,6 @@ pub enum Loss {
     },
     /// This version is changed in place. That is conditional on it, but the program may have read another.
     Edited(FileKey),
-    /// The file is appended to. That loses nothing, but afterwards nobody can tell that an earlier read was outdated.
-    Appended,
 }
 
 impl Loss {
@@ -180,13 +178,13 @@ impl EarlierReads {
         read.or(others.into_iter().chain([self.records.peek(&shared)]).flatten().filter(matters).find(is_due)).copied()
     }
 
-    /// Records that the basis of a change was outdated.
-    pub(crate) fn note_outdated(&mut self, path: &str, basis: Read, loss: Loss) {
+    /// Records that the basis of a change was outdated, and whether the change is refused for that.
+    pub(crate) fn note_outdated(&mut self, path: &str, basis: Read, is_refused: bool) {
         for key in keys_of(path) {
             let read = self.records.peek_mut(&key).or(self.misses.peek_mut(&key));
             if let Some(read) = read.filter(|read| read.version == basis.version) {
                 read.is_outdated = true;
-                read.refused_ms = read.refused_ms.or((loss != Loss::Appended).then(wall_ms));
+                read.refused_ms = read.refused_ms.or(is_refused.then(wall_ms));
             }
         }
     }
@@ -263,7 +261,7 @@ mod tests {
         let (mut reads, old) = (EarlierReads::new(true), Read::now(Some(OLD), false));
         as_process(1, || {
             reads.note("/f", old);
-            reads.note_outdated("/f", old, Loss::Appended);
+            reads.note_outdated("/f", old, false);
             let basis = reads.basis_of("/f", Loss::REPLACED).unwrap();
             assert_eq!((basis.check("/f", true), basis.refused_ms), (None, None));
             reads.note("/f", Read::now(Some(NEW), false));

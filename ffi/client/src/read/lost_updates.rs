@@ -6,8 +6,8 @@ use crate::error::Error;
 use crate::freshness::{Asker, Loss, Read, Reader};
 use crate::paths::parse_path;
 use crate::read::file::AsyncFile;
-use citius_rpc::boxed;
-use citius_wire::{Operation, Persistence, Status, WriteType};
+use citius_rpc::{Deadline, boxed};
+use citius_wire::{NamespacePath, Operation, Persistence, Status, WriteType};
 use core::time::Duration;
 
 const APPEND_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,12 +54,15 @@ impl ClientInner {
         }
     }
 
-    /// Whether a read was outdated in a way that matters for the change.
-    async fn was_outdated(&self, path: &str, read: Read, loss: Loss, write_type: WriteType) -> Result<bool, Error> {
-        // An append asks the store with every write type, but must not fail for lack of an answer.
-        let is_append = loss == Loss::Appended;
-        let asks_store = is_append || write_type != WriteType::AsyncThrough;
-        let deadline = if is_append { self.deadline_after(APPEND_CHECK_TIMEOUT) } else { self.deadline() };
+    /// Asks the master whether a read was outdated in a way that matters for the change.
+    async fn was_outdated(
+        &self,
+        path: &str,
+        read: Read,
+        loss: Loss,
+        asks_store: bool,
+        deadline: Deadline,
+    ) -> Result<bool, Error> {
         let Some(check) = read.check(path, asks_store) else { return Ok(true) };
         match self.execute(Operation::CheckRead(Box::new(check)), deadline).await {
             Ok(_) if asks_store => self.forget_earlier_read(path),
@@ -68,10 +71,14 @@ impl ClientInner {
             Err(error) if error.status() == Status::Conflict => return Ok(true),
             // The file had been deleted, which only a replacement would undo.
             Err(error) if error.status() == Status::VersionChanged => return Ok(matches!(loss, Loss::Replaced { .. })),
-            Err(_) if is_append => {}
             Err(error) => return Err(error),
         }
         Ok(false)
+    }
+
+    fn note_outdated(&self, path: &NamespacePath, read: Read, is_refused: bool) {
+        self.earlier_reads.lock().note_outdated(path.as_str(), read, is_refused);
+        self.metadata.lock().forget(path);
     }
 }
 
@@ -99,29 +106,39 @@ impl AsyncFile {
 
 impl AsyncClient {
     /// Call this before a file is changed, so that an outdated read does not end in a lost update. The calls of this client
-    /// check by themselves. With `async-through`, only an append asks the store. Any other change is checked against the
-    /// master's cache, and has the cached version as its condition.
+    /// check by themselves. With `async-through`, the change is checked against the master's cache, and has the cached
+    /// version as its condition.
     ///
     /// # Errors
     /// `Conflict` if another program had changed the file in its under-store before the calling process last read it, or
-    /// was told that it is missing. An append is not refused.
+    /// was told that it is missing.
     #[boxed]
     pub async fn check_earlier_read(&self, path: &str, loss: Loss, write_type: WriteType) -> Result<(), Error> {
         let (client, path) = (&self.0, parse_path(path)?);
         let Some(read) = client.basis_of(path.as_str(), loss) else { return Ok(()) };
-        if !client.was_outdated(path.as_str(), read, loss, write_type).await.map_err(|error| error.with_path(&path))? {
+        let asks_store = write_type != WriteType::AsyncThrough;
+        let was_outdated = client.was_outdated(path.as_str(), read, loss, asks_store, client.deadline()).await;
+        if !was_outdated.map_err(|error| error.with_path(&path))? {
             return Ok(());
         }
-        client.earlier_reads.lock().note_outdated(path.as_str(), read, loss);
-        client.metadata.lock().forget(&path);
-        if loss == Loss::Appended {
-            return Ok(());
-        }
+        client.note_outdated(&path, read, true);
         let seen = if read.version.is_some() { "read from the cache" } else { "reported missing" };
         let message = format!(
             "{path} was {seen} after another program had changed it in the under-store: read it again before you replace \
              or remove it"
         );
         Err(Error::new(Status::Conflict, message).with_path(&path))
+    }
+
+    /// Call this before an append. That loses nothing and is never refused, but afterwards nobody could tell that an earlier
+    /// read was outdated. So this asks the store with every write type.
+    #[boxed]
+    pub async fn check_before_append(&self, path: &str) {
+        let (client, Ok(path)) = (&self.0, parse_path(path)) else { return };
+        let Some(read) = client.basis_of(path.as_str(), Loss::Removed) else { return };
+        let deadline = client.deadline_after(APPEND_CHECK_TIMEOUT);
+        if let Ok(true) = client.was_outdated(path.as_str(), read, Loss::Removed, true, deadline).await {
+            client.note_outdated(&path, read, false);
+        }
     }
 }

@@ -12,7 +12,6 @@ use citius_client::View;
 use core::time::Duration;
 use memmap2::{MmapMut, MmapOptions};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::FileType;
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
@@ -163,22 +162,19 @@ pub(crate) struct Timeouts {
 }
 
 impl Timeouts {
-    fn rest(timeout: Duration, entry: &Entry) -> Duration {
-        timeout.saturating_sub(entry.age).max(entry.leased_for)
-    }
-
-    /// Of a scan's old answer, the kernel does not keep the name of a file, or the attributes of a directory, whose name each
-    /// path below needs. So each process that looks at either asks the mount, and gets an answer that is fresh enough for it.
-    fn rest_for_all(timeout: Duration, entry: &Entry, is_kept: bool) -> Duration {
-        entry.age_for_others.filter(|_| !is_kept).map_or(Self::rest(timeout, entry), |age| timeout.saturating_sub(age))
+    fn rest(timeout: Duration, entry: &Entry, is_for_others: bool) -> Duration {
+        match entry.age_for_others.filter(|_| is_for_others) {
+            Some(age) => timeout.saturating_sub(age),
+            None => timeout.saturating_sub(entry.age).max(entry.leased_for),
+        }
     }
 
     fn of_name(self, entry: &Entry) -> Duration {
-        Self::rest_for_all(self.names, entry, entry.metadata.kind() == FileType::Directory)
+        Self::rest(self.names, entry, !entry.is_directory_of_scan())
     }
 
     fn of_attributes(self, entry: &Entry) -> Duration {
-        let timeout = Self::rest_for_all(self.attributes, entry, entry.metadata.kind() != FileType::Directory);
+        let timeout = Self::rest(self.attributes, entry, entry.is_directory_of_scan());
         if entry.is_cacheable { timeout } else { Duration::ZERO }
     }
 }

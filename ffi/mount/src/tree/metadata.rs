@@ -195,3 +195,12 @@ pub struct Entry {
     /// The true age of the metadata, if that is fresh enough only for the scan that has asked.
     pub age_for_others: Option<Duration>,
 }
+
+impl Entry {
+    /// Whether this is a directory whose metadata is fresh enough only for a scan. The kernel keeps its name, which each path
+    /// below needs, but not its attributes. Of such a file it does not keep the name. So each process that looks at either asks
+    /// the mount, and gets an answer that is fresh enough for it.
+    pub(crate) fn is_directory_of_scan(&self) -> bool {
+        self.age_for_others.is_some() && self.metadata.kind() == FileType::Directory
+    }
+}

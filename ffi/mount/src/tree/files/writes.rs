@@ -59,7 +59,7 @@ impl Vfs {
             }
         }
         if let Some(path) = self.last_path(id).filter(|_| flags.is_appender()) {
-            self.check_loss(&path, Loss::Appended).await?;
+            self.client().check_before_append(&path).await;
         }
         if !flags.truncates
             && !flags.is_appender()

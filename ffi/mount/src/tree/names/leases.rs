@@ -119,8 +119,7 @@ impl Vfs {
         if lease.is_recalled() {
             return entry;
         }
-        let is_of_scan = entry.age_for_others.is_some() && entry.metadata.kind() == FileType::Directory;
-        let terms = Terms { asked_at, until: lease.until(), is_of_scan };
+        let terms = Terms { asked_at, until: lease.until(), is_of_scan: entry.is_directory_of_scan() };
         let new = || LeasedDirectory {
             lease: lease.clone(),
             entries: HashMap::new(),
