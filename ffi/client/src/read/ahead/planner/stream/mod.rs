@@ -34,7 +34,7 @@ const REQUESTS_PER_WINDOW: u64 = 32;
 const REQUESTS_PER_AWAITED_WINDOW: u64 = 128;
 /// The first window in one large read call.
 const NEEDED_BYTES_MAX: u64 = REQUESTS_PER_AWAITED_WINDOW * STEP_BYTES_MAX;
-/// A wait for a store takes about as long as receiving this many bytes, so it is not worth splitting twice as many.
+/// A wait for a store takes about as long as receiving this many bytes, so it is seldom worth splitting twice as many.
 pub(super) const WAIT_BYTES: u64 = 1 << 20;
 /// The longest gap that a cursor skips.
 const GAP_BYTES_MAX: u64 = WAIT_BYTES / 2;
@@ -261,8 +261,7 @@ impl Stream {
         let paid = self.credit.paid_around(&fetched);
         let paid_bytes = if cursor.is_backward() { start - paid.start } else { paid.end - end };
         let window_bytes = wanted_bytes.min(room_bytes).min(paid_bytes + left_bytes);
-        let is_awaited = cursor.window.growth_bytes() >= at.block_bytes;
-        let request_bytes = window_bytes / if is_awaited { REQUESTS_PER_AWAITED_WINDOW } else { REQUESTS_PER_WINDOW };
+        let request_bytes = cursor.request_bytes(window_bytes, at);
         let mut plan = Plan { sequence_bytes: if is_sequential { way_bytes } else { 0 }, ..Plan::default() };
         if cursor.is_backward() && window_bytes > 0 {
             let ahead = start.saturating_sub(window_bytes).next_multiple_of(step_of(window_bytes))..fetched.start;
@@ -399,6 +398,19 @@ impl Cursor {
             || is_near && 2 * (self.read_bytes + length) > end.max(read.end) - start.min(read.start)
     }
 
+    /// The size of the requests for a window. The credit keeps a young window short, and it grows only as its bytes arrive.
+    /// Many small requests bring them sooner than a few large ones.
+    fn request_bytes(&self, window_bytes: u64, at: &Conditions) -> u64 {
+        // `window` counts whole blocks, so in the first one a single wait has to do.
+        let is_awaited =
+            self.window.growth_bytes() >= at.block_bytes || self.waits > 0 && self.read_bytes < at.block_bytes;
+        if is_awaited && window_bytes <= REQUESTS_PER_WINDOW * WAIT_BYTES {
+            return WAIT_BYTES;
+        }
+        let requests = if is_awaited { REQUESTS_PER_AWAITED_WINDOW } else { REQUESTS_PER_WINDOW };
+        (window_bytes / requests).next_power_of_two().clamp(2 * WAIT_BYTES, STEP_BYTES_MAX)
+    }
+
     fn record(&mut self, read: &Range<u64>, needed_until: u64, has_waited: bool) {
         // A read that is repeated counts once.
         if read.end != self.span.end {
@@ -428,10 +440,8 @@ fn step_of(window_bytes: u64) -> u64 {
     step.max((window_bytes / 16).next_power_of_two())
 }
 
-/// Splits a part of a window into the ranges that are fetched in parallel. The credit keeps a young window short, and it
-/// grows only as its bytes arrive. Many small requests bring them sooner than a few large ones.
-fn split(range: Range<u64>, request_bytes: u64) -> impl DoubleEndedIterator<Item = Range<u64>> {
-    let step = request_bytes.next_power_of_two().clamp(2 * WAIT_BYTES, STEP_BYTES_MAX);
+/// Splits a part of a window into the ranges that are fetched in parallel.
+fn split(range: Range<u64>, step: u64) -> impl DoubleEndedIterator<Item = Range<u64>> {
     let pieces = range.start / step..range.end.div_ceil(step);
     let piece = move |index: u64| (index * step).max(range.start)..((index + 1) * step).min(range.end);
     pieces.map(piece).filter(|piece| !piece.is_empty())

@@ -145,6 +145,15 @@ fn a_window_has_small_requests_only_while_its_reader_waits() {
 }
 
 #[test]
+fn a_young_window_has_small_requests_only_after_a_wait() {
+    let largest_mib = |has_waited, read_mib| {
+        let plans = plans(mibs(0..read_mib), Outlook::Unknown, Conditions { has_waited, ..COLD });
+        plans.iter().flat_map(|plan| &plan.ranges).map(|range| (range.end - range.start) / MIB).max().unwrap()
+    };
+    assert_eq!([true, false].map(|has_waited| [8, 63].map(|mib| largest_mib(has_waited, mib))), [[1, 2], [2, 8]]);
+}
+
+#[test]
 fn blocks_are_mapped_ahead_only_up_to_the_bytes_that_a_slow_store_still_owes() {
     let mappable = |has_waited| {
         let (mut stream, at) = (Stream::default(), Conditions { has_waited, ..COLD });
