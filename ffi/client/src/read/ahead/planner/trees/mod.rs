@@ -17,7 +17,7 @@
 use super::credit::{bytes_in_grains, credit_of, earned_bytes};
 use super::stream::{Conditions, Outlook, Stream, WAIT_BYTES};
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, LoadReason};
-use core::ops::Range;
+use core::ops::{Bound, Range};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
@@ -116,6 +116,9 @@ struct Tree {
     top: String,
     is_in_use: bool,
     reads: usize,
+    /// The reads of the directory before this one, if the program has read most of that. It is then walking them, so this
+    /// one is listed at its first wait, and gets a window of as many files.
+    walked_reads: usize,
     /// Three times the bytes of the files that were read, less those that were fetched.
     balance_bytes: i64,
     waits: Waits,
@@ -192,7 +195,8 @@ impl Trees {
         let mut limit = Limit { files: WINDOW_FILES_MAX - self.files_in_flight, bytes: credit_bytes };
         for top in directories(read.path) {
             if read.has_waited && self.trees.len() < TREES_MAX && !self.trees.contains_key(top) {
-                self.trees.insert(top.to_owned(), Tree { top: top.to_owned(), ..Tree::default() });
+                let walked_reads = self.reads_before(top).unwrap_or(0);
+                self.trees.insert(top.to_owned(), Tree { top: top.to_owned(), walked_reads, ..Tree::default() });
             }
             let Some(tree) = self.trees.get_mut(top) else { continue };
             let name = &read.path[top.len() + 1..];
@@ -215,6 +219,13 @@ impl Trees {
         (tasks, credit_bytes - limit.bytes)
     }
 
+    /// See [`Tree::walked_reads`].
+    fn reads_before(&self, top: &str) -> Option<usize> {
+        let (_, earlier) = self.trees.range::<str, _>((Bound::Unbounded, Bound::Excluded(top))).next_back()?;
+        let is_beside = directories(&earlier.top).last() == directories(top).last();
+        (is_beside && (1..2 * earlier.reads).contains(&earlier.slots.files.len())).then_some(earlier.reads)
+    }
+
     pub(super) fn record_listing(&mut self, listing: &TreeListing, mut listed: Listed, now: Instant) {
         let names: usize = self.trees.values().map(|tree| tree.slots.files.len()).sum();
         let Some(tree) = self.trees.get_mut(&listing.top) else { return };
@@ -233,6 +244,10 @@ impl Trees {
         listed.files.sort_unstable();
         slots.has_more = !listed.is_complete && !listed.files.is_empty();
         slots.files.extend(listed.files.into_iter().map(|(name, bytes)| File { name, bytes, state: State::Listed }));
+        if !slots.files.is_empty() {
+            let files = core::mem::take(&mut tree.walked_reads).min(slots.window_files(0)).min(slots.files.len());
+            slots.wanted.extend(0..files);
+        }
         for name in &tree.waits.recent {
             let slot = slots.find(name).filter(|slot| slots.files[*slot].state == State::Listed);
             slot.map(|slot| slots.read(slot, true, tree.reads, now));
@@ -285,7 +300,8 @@ impl Tree {
         if !is_miss || *count < self.waits_min || slot.is_some() && *is_whole {
             return None;
         }
-        let last = recent.range(recent.len().checked_sub(ASCENDING_WAITS_MIN)?..);
+        let ascending_min = if self.walked_reads > 0 { 1 } else { ASCENDING_WAITS_MIN };
+        let last = recent.range(recent.len().checked_sub(ascending_min)?..);
         let is_flat = last.clone().all(|name| !name.contains('/'));
         let limit = TREE_NAMES_MAX.min(NAMES_PER_WAIT * ASCENDING_WAITS_MIN.max(*in_a_row));
         let is_deep = *branches >= BRANCHES_MIN;
@@ -364,16 +380,20 @@ impl Slots {
         self.files.binary_search_by(|file| file.name.as_str().cmp(name)).ok()
     }
 
+    /// The most files in a window, if all are as long as this one.
+    fn window_files(&self, slot: usize) -> usize {
+        (self.memory_bytes / MEMORY_PARTS / self.files[slot].bytes).clamp(1, WINDOW_FILES_MAX as u64) as usize
+    }
+
     /// Tells the stream of a read, and returns whether that follows a pattern. A window has no more files than the tree has
     /// had `reads`.
     fn read(&mut self, slot: usize, has_waited: bool, reads: usize, now: Instant) -> bool {
         self.files[slot].state = State::Read;
-        let files_max = (self.memory_bytes / MEMORY_PARTS / self.files[slot].bytes).clamp(1, WINDOW_FILES_MAX as u64);
         let at = Conditions {
             file_bytes: self.files.len() as u64 * SLOT_BYTES,
             block_bytes: WINDOW_FILES_MAX as u64 * SLOT_BYTES,
             blocks_ahead: 1,
-            memory_bytes: files_max.min(reads as u64) * SLOT_BYTES,
+            memory_bytes: self.window_files(slot).min(reads) as u64 * SLOT_BYTES,
             is_behind_kernel: false,
             may_prefetch: true,
             has_waited,

@@ -172,6 +172,13 @@ fn a_second_pass_is_fetched_ahead_only_if_the_files_were_evicted() {
 }
 
 #[test]
+fn a_walk_of_large_directories_does_not_begin_anew_in_each() {
+    let mut job = Job::tree(30_000, 300, 1);
+    assert_eq!([0..100, 100..200].map(|directory| job.read(directory)), [6, 2]);
+    assert!(job.unread().is_empty());
+}
+
+#[test]
 fn a_client_has_one_allowance_for_its_files_and_its_trees() {
     let mut job = Job::flat(3000);
     let at = Conditions {
