@@ -141,6 +141,7 @@ impl Process {
                 file_bytes: at.file_bytes,
                 read_bytes: call.end - call.start,
                 has_waited: self.trips > first_trip,
+                may_prefetch: true,
                 time: time(first_trip)..time(self.trips),
             };
             self.plan_files(trace, worker, &mut stream, read);

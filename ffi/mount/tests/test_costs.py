@@ -68,6 +68,42 @@ def test_a_file_of_one_megabyte_takes_one_get(lake, here, put):
     assert read == [content]
 
 
+def cached_bytes(paths):
+    return sum(int(os.getxattr(path, "user.citius.cached_bytes")) for path in paths)
+
+
+@pytest.mark.parametrize("offset", [0, 450_000, 899_900])
+def test_opens_stop_fetching_whole_files_for_a_program_that_reads_little_of_each(lake, here, put, offset):
+    put(names := [f"little-{offset}/{number:02}" for number in range(40)], content := random.randbytes(900_000))
+    # The credit that the mount earns here is not for opens.
+    put([f"long-{offset}"], bytes(20 << 20))
+    (here / f"lake/long-{offset}").read_bytes()
+    for path in (paths := [here / "lake" / name for name in names]):
+        with open(path, "rb", buffering=0) as file:
+            assert os.pread(file.fileno(), 100, offset) == content[offset : offset + 100]
+    assert cached_bytes(paths) <= 3 * 40 * 100 + (16 << 20)
+    # The first file that is read whole makes opens fetch whole files again.
+    put(names := [f"whole-{offset}-{number}" for number in range(3)], content)
+    whole = [here / "lake" / name for name in names]
+    assert whole[0].read_bytes() == content
+    assert lake.cost(lambda: [path.read_bytes() for path in whole[1:]]).fetches == 2
+    assert all(path.read_bytes() == content for path in paths + whole)
+
+
+@pytest.mark.parametrize("length", [100_000, 900_000])
+@pytest.mark.parametrize("order", ["sorted", "shuffled"])
+def test_files_that_are_read_whole_take_one_get_each(lake, here, put, length, order):
+    names = [f"{order}-{length}/{number:02}" for number in range(60)]
+    put(names, content := random.randbytes(length))
+    if order == "shuffled":
+        random.Random(1).shuffle(names)
+
+    def read():
+        assert all((here / "lake" / name).read_bytes() == content for name in names)
+
+    assert lake.cost(read).fetches == len(names)
+
+
 def test_a_file_is_uploaded_before_its_close_and_a_new_header_costs_one_part(lake, here):
     s3, content = s3_of(lake), random.randbytes(40 << 20)
     at = {"Bucket": lake.direct.name, "Key": "streamed"}

@@ -285,7 +285,11 @@ impl citius_mount::Kernel for NoPassthrough {
         false
     }
 
-    fn store_pages(&self, _: citius_mount::NodeId, _: &[u8]) {
+    fn page_bytes(&self) -> usize {
+        4096
+    }
+
+    fn store_pages(&self, _: citius_mount::NodeId, _: u64, _: &[u8]) {
         unreachable!("it has no shortcuts");
     }
 

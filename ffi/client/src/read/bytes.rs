@@ -135,20 +135,20 @@ impl FileState {
     /// Reads through mapped memory or sockets, whichever suits each block.
     #[boxed]
     pub(crate) async fn read_cold<'a>(self: &'a Arc<Self>, ranges: &'a mut [(u64, &mut [u8])]) -> Result<usize, Error> {
-        self.counted(pin!(self.read_any_version(ranges)), |count| Some(*count.as_ref().unwrap_or(&0))).await
+        let began = self.client.config.runtime.now();
+        let count =
+            self.counted(pin!(self.read_any_version(ranges)), |count| Some(*count.as_ref().unwrap_or(&0))).await?;
+        self.record_read(count, began);
+        Ok(count)
     }
 
-    async fn read_any_version(self: &Arc<Self>, ranges: &mut [(u64, &mut [u8])]) -> Result<usize, Error> {
+    pub(crate) async fn read_any_version(self: &Arc<Self>, ranges: &mut [(u64, &mut [u8])]) -> Result<usize, Error> {
         // This repeats the loop of `with_version`, because the closure that it takes could not borrow the buffers.
         let mut retry = Retry::new(self.client.deadline(), &self.client);
-        let began = self.client.config.runtime.now();
         loop {
             let version = self.current();
             match self.read_version(version, ranges).await {
-                Ok(count) if count == 0 || self.pin(version) => {
-                    self.record_read(count, began);
-                    return Ok(count);
-                }
+                Ok(count) if count == 0 || self.pin(version) => return Ok(count),
                 Ok(_) => {}
                 Err(error) => {
                     // A caller that stops at the old length may have it from a `stat`, and would take the start of a

@@ -8,6 +8,7 @@ use crate::calls::retry::Retry;
 use crate::client::{AsyncClient, ClientInner};
 use crate::error::Error;
 use crate::paths::parse_path;
+use crate::read::ahead::opening::WithheldPage;
 use crate::read::ahead::planner::Stream;
 use crate::read::version::{Version, is_same_content};
 use crate::stats::add;
@@ -34,6 +35,7 @@ pub(crate) struct FileState {
     /// This lock is held while the current version is replaced, or while the handle is pinned to it.
     version_lock: Mutex<()>,
     pub(crate) stream: Mutex<Stream>,
+    pub(crate) withheld: Mutex<Option<WithheldPage>>,
     /// The clones of the handle. Tasks in the background hold this state too, but do not count.
     handles: AtomicUsize,
     closed: Notify,
@@ -86,8 +88,8 @@ impl AsyncFile {
     /// Creates a handle that initially reads the version `first`.
     pub(crate) fn from_version(client: &Arc<ClientInner>, first: Version) -> Self {
         let client = Arc::clone(client);
-        let (version_lock, stream, closed) = Default::default();
-        Self(Arc::new(FileState { client, first, version_lock, stream, handles: 1.into(), closed }))
+        let (version_lock, stream, withheld, closed) = Default::default();
+        Self(Arc::new(FileState { client, first, version_lock, stream, withheld, handles: 1.into(), closed }))
     }
 
     /// Length of the file in bytes.

@@ -47,8 +47,12 @@ impl Kernel for HostKernel {
         self.has_read_shortcuts
     }
 
-    fn store_pages(&self, node: NodeId, content: &[u8]) {
-        self.device.store(node, 0, content);
+    fn page_bytes(&self) -> usize {
+        super::kernel::page_bytes() as usize
+    }
+
+    fn store_pages(&self, node: NodeId, offset: u64, content: &[u8]) {
+        self.device.store(node, offset, content);
     }
 
     /// Probes for passthrough by closing the invalid backing id 0. The kernel answers `EINVAL` only if the feature was

@@ -55,8 +55,10 @@ pub struct BackingId(pub u32);
 pub trait Kernel: Send + Sync {
     /// Whether pages may be stored, and a file that is open for direct I/O can still be mapped.
     fn has_read_shortcuts(&self) -> bool;
-    /// Puts the whole content of a file into the page cache. The file must not be open, or this could wait for a read.
-    fn store_pages(&self, node: NodeId, content: &[u8]);
+    /// The length of a page.
+    fn page_bytes(&self) -> usize;
+    /// Puts whole pages of a file into the page cache. The file must not be open, or this could wait for a read.
+    fn store_pages(&self, node: NodeId, offset: u64, content: &[u8]);
     /// Whether this mount may register backing files.
     fn can_pass_through(&self) -> bool;
     /// Registers a backing file with the kernel. Returns `None` if the kernel refuses it.

@@ -3,6 +3,7 @@
 //!
 //! - `planner/` decides which bytes and files to fetch ahead, within one credit. It does no I/O.
 //! - `method` decides whether a reader on the worker's host should wait for the whole block and map it. It does no I/O.
+//! - `opening` reads a small file whole when a POSIX mount opens it, and finds out whether that was of use.
 //! - `other_files` lists and loads the small files that the planner chooses.
 //!
 //! Read-ahead ignores errors. They show up when the bytes are read.
@@ -12,6 +13,7 @@
 //! the store.
 
 pub(crate) mod method;
+pub(crate) mod opening;
 mod other_files;
 pub(crate) mod planner;
 

@@ -27,14 +27,12 @@ impl FileState {
     /// Reports a successful read to the planner.
     pub(crate) fn record_read(&self, bytes: usize, began: Instant) {
         let (version, runtime) = (self.current(), self.client.config.runtime);
-        if !version.may_prefetch || version.read_type == ReadType::NoCache {
-            return;
-        }
         let read = FileRead {
             path: version.path.as_str(),
             file_bytes: version.info.length,
             read_bytes: bytes as u64,
             has_waited: version.has_waited.load(Ordering::Relaxed),
+            may_prefetch: version.may_prefetch && version.read_type != ReadType::NoCache,
             time: began..runtime.now(),
         };
         let tasks = self.client.planner.plan_files(&mut self.stream.lock(), read);

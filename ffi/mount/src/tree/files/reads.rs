@@ -17,16 +17,16 @@ use citius_client::{Persistence, ReadBytes, Status};
 use rustix::io::Errno;
 use std::sync::Arc;
 
-/// An open makes a test read to check that the version still exists in the under-store. A file up to this length is
-/// read whole, with one request, and put into the kernel's page cache, so that no `READ` follows.
-const WHOLE_FILE_BYTES_MAX: u64 = 1 << 20;
-
 impl Vfs {
     /// Counts bytes that the kernel gets, for the estimate of page cache hits.
     pub(crate) fn note_given_to_kernel(&self, id: NodeId, bytes: usize, filling: Filling) {
-        if let Some(pages) = self.nodes.lock().kernel_pages(id) {
-            pages.given_bytes += bytes as u64;
-            pages.filling = filling;
+        match self.nodes.lock().kernel_pages(id) {
+            // The read of the withheld page is counted by itself, and shows that the program reads the others.
+            Some(pages) if pages.filling == Filling::Withheld && bytes <= self.config.kernel.page_bytes() => {
+                pages.filling = Filling::AtOpen;
+            }
+            Some(pages) => (pages.given_bytes, pages.filling) = (pages.given_bytes + bytes as u64, filling),
+            None => {}
         }
     }
 
@@ -36,7 +36,9 @@ impl Vfs {
     pub(crate) fn bytes_read_in_kernel(&self, id: NodeId, handle: Handle) -> (u64, Filling) {
         match self.nodes.lock().get(id) {
             Ok(Node { record, kernel_pages: pages, .. })
-                if !handle.can_write() && pages.filling != Filling::ByReads && record.backing.is_none() =>
+                if !handle.can_write()
+                    && matches!(pages.filling, Filling::Earlier | Filling::AtOpen)
+                    && record.backing.is_none() =>
             {
                 (pages.given_bytes.min(record.metadata.length), pages.filling)
             }
@@ -90,22 +92,27 @@ impl Vfs {
 
 impl Editor<'_> {
     /// Reads from the start of the file to test whether the version just opened is gone from its under-store. If so,
-    /// the next open gets the new version.
+    /// the next open gets the new version. A file that is read whole is put into the kernel's page cache.
     pub(crate) async fn is_replaced_in_store(&mut self) -> Result<bool> {
         let Some(file) = self.opened()?.published().await?.cloned() else { return Ok(false) };
         let info = file.info();
         if info.persistence != Persistence::Persisted || !file.may_be_outdated() {
             return Ok(false);
         }
-        let mut bytes = vec![0; if info.length <= WHOLE_FILE_BYTES_MAX { info.length as usize } else { 1 }];
-        let read = file.read_exact_at(&mut bytes, 0).await;
         let kernel = &self.vfs.config.kernel;
-        if read.is_ok() && bytes.len() as u64 == info.length && info.length > 0 && kernel.has_read_shortcuts() {
+        let read = file.read_at_open(kernel.page_bytes()).await;
+        if let Ok(Some((bytes, withheld))) = &read
+            && info.length > 0
+            && kernel.has_read_shortcuts()
+        {
             // Save the version first, so that the next server of the mount knows what the pages hold.
             self.update_node();
             if !self.record()?.has_stale_pages {
-                kernel.store_pages(self.id, &bytes);
-                self.vfs.note_given_to_kernel(self.id, bytes.len(), Filling::AtOpen);
+                for part in [0..withheld.start, withheld.end..bytes.len()].into_iter().filter(|part| !part.is_empty()) {
+                    kernel.store_pages(self.id, part.start as u64, &bytes[part]);
+                }
+                let filling = if withheld.is_empty() { Filling::AtOpen } else { Filling::Withheld };
+                self.vfs.note_given_to_kernel(self.id, bytes.len() - withheld.len(), filling);
             }
         }
         // Other errors do not fail the open. The program gets them if it reads.
@@ -119,6 +126,9 @@ impl OpenFile {
             return Ok(ReadBytes::Copied(copy.read(offset, length)?));
         }
         let published = if offset < self.length() { self.published().await? } else { None };
+        if let Some(page) = published.and_then(|file| file.take_withheld(offset, length)) {
+            return Ok(ReadBytes::Copied(page));
+        }
         if let Some(view) = published.and_then(|file| file.view_mapped(offset, length)) {
             return Ok(ReadBytes::Mapped(view));
         }

@@ -118,6 +118,8 @@ pub(crate) enum Filling {
     Earlier,
     /// The open has stored them in the page cache.
     AtOpen,
+    /// The open has stored all but one page, for which the kernel has not asked yet.
+    Withheld,
     /// It has asked for them since.
     ByReads,
 }

@@ -8,7 +8,8 @@
 //! | `shares` | divides the memory for read-ahead among large files |
 //!
 //! All guesses spend one credit: the client fetches at most three times the bytes that it has read, plus 16 MiB. Each file
-//! and each tree has the same limit for itself, so that none spends what a long-lived client has saved elsewhere.
+//! and each tree has the same limit for itself, and the opens of a POSIX mount a lower one, so that none spends what a
+//! long-lived client has saved elsewhere.
 
 mod credit;
 mod shares;
@@ -16,16 +17,21 @@ mod stream;
 mod trees;
 
 use super::method::BlockRead;
+use citius_wire::units::GRAIN_BYTES;
 use core::ops::Range;
-use core::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use core::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 pub(crate) use credit::whole_grains;
-use credit::{ALLOWANCE_BYTES, credit_of, earned_bytes};
+use credit::{ALLOWANCE_BYTES, bytes_in_grains, credit_of, earned_bytes};
 use parking_lot::Mutex;
 use shares::Shares;
 use std::time::Instant;
+use stream::WAIT_BYTES;
 pub use stream::{Conditions, Outlook, Plan, Stream};
 use trees::Trees;
 pub use trees::{FileRead, FileTask, Listed, TreeListing};
+
+/// The most that opens may fetch before a program shows that it reads whole files.
+const STAKED_BYTES_MAX: u64 = ALLOWANCE_BYTES / 2;
 
 /// The read-ahead of one client. Its threads share it, and each open file has a [`Stream`].
 #[derive(Default)]
@@ -33,6 +39,8 @@ pub struct Planner {
     /// The credit without the allowance. Threads that plan at the same moment may spend the same bytes, which is cheaper than
     /// a lock for all reads.
     balance_bytes: AtomicI64,
+    /// The stakes of opens, less what the reads of small files have earned since.
+    staked_bytes: AtomicU64,
     shares: Mutex<Shares>,
     trees: Mutex<Trees>,
 }
@@ -69,6 +77,24 @@ impl Planner {
         read.length == read.block_bytes || self.with_credit(stream, |own| own.try_complete(block, read.read_bytes, at))
     }
 
+    /// Whether an open may read the whole file instead of its first grain. If so, that is paid for.
+    pub(crate) fn try_open_whole(&self, stream: &mut Stream, file_bytes: u64) -> bool {
+        let bytes = stake_of(file_bytes);
+        let add = |staked| Some(staked + bytes).filter(|staked| *staked <= STAKED_BYTES_MAX);
+        if (1..=self.credit_bytes()).contains(&bytes) && self.staked_bytes.try_update(Relaxed, Relaxed, add).is_ok() {
+            stream.stake_bytes = bytes;
+            self.add_credit(-bytes.cast_signed());
+        }
+        stream.stake_bytes > 0 || file_bytes <= GRAIN_BYTES as u64
+    }
+
+    /// Takes back the payment of an open that has fetched nothing in vain.
+    pub(crate) fn return_stake(&self, stream: &mut Stream) {
+        let bytes = core::mem::take(&mut stream.stake_bytes);
+        self.add_credit(bytes.cast_signed());
+        self.credit_opens(bytes);
+    }
+
     /// Call this after each read. A small file counts once half of it has been read, so that a program that reads only
     /// headers gets no other files.
     pub fn plan_files(&self, stream: &mut Stream, read: FileRead<'_>) -> Vec<FileTask> {
@@ -78,10 +104,20 @@ impl Planner {
             return Vec::new();
         }
         let read = FileRead { has_waited: read.has_waited || stream.waits > 0, ..read };
-        // `plan` has booked a file that is read in pieces, as if each piece had to be fetched.
-        let booked_bytes = if stream.credit.read_bytes() == 0 { 0 } else { earned_bytes(span.end, true) };
+        // A cached file that its open has read whole shows nothing about the program.
+        if stream.stake_bytes + stream.credit.read_bytes() > 0 {
+            self.credit_opens(earned_bytes(span.end, true).cast_unsigned());
+            self.return_stake(stream);
+        }
+        // `plan` has booked the pieces of a file, as if each had to be fetched.
+        let booked_bytes = earned_bytes(span.end.min(stream.credit.read_bytes()), true);
         self.add_credit(earned_bytes(span.end, read.has_waited) - booked_bytes);
-        let (tasks, spent_bytes) = self.trees.lock().plan(&read, self.credit_bytes());
+        if !read.may_prefetch {
+            return Vec::new();
+        }
+        // The reader's next open must not find the credit spent.
+        let kept_bytes = 2 * stake_of(read.file_bytes);
+        let (tasks, spent_bytes) = self.trees.lock().plan(&read, self.credit_bytes().saturating_sub(kept_bytes));
         self.add_credit(-spent_bytes.cast_signed());
         tasks
     }
@@ -105,6 +141,10 @@ impl Planner {
         decision
     }
 
+    fn credit_opens(&self, bytes: u64) {
+        self.staked_bytes.update(Relaxed, Relaxed, |staked| staked.saturating_sub(bytes));
+    }
+
     fn credit_bytes(&self) -> u64 {
         credit_of(self.balance_bytes.load(Relaxed))
     }
@@ -113,4 +153,10 @@ impl Planner {
     fn add_credit(&self, bytes: i64) {
         self.balance_bytes.update(Relaxed, Relaxed, |balance| (balance + bytes).max(-ALLOWANCE_BYTES.cast_signed()));
     }
+}
+
+/// The credit that it takes to read a file whole at its open. It is 0 for a file that is fetched whole anyway, and for one
+/// whose transfer takes longer than another request.
+fn stake_of(file_bytes: u64) -> u64 {
+    if (GRAIN_BYTES as u64 + 1..=WAIT_BYTES).contains(&file_bytes) { bytes_in_grains(file_bytes) } else { 0 }
 }

@@ -133,6 +133,8 @@ pub struct Stream {
     fetched_blocks: BTreeSet<u64>,
     /// The sum of the reads that have ended.
     pub(super) returned_bytes: u64,
+    /// The credit that the open has spent on reading the whole file, until reads show that this was of use.
+    pub(super) stake_bytes: u64,
 }
 
 #[derive(Default)]
@@ -208,6 +210,10 @@ impl Stream {
     /// Records that the [`Plan::advance`] has arrived, or never will.
     pub fn record_answer(&mut self, advance: &Range<u64>) {
         self.unanswered.retain(|unanswered| unanswered != advance);
+    }
+
+    pub(crate) fn forget_cursors(&mut self) {
+        self.cursors.clear();
     }
 
     /// The process has read `read_bytes` of the block, perhaps through other handles.

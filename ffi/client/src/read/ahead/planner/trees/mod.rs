@@ -59,6 +59,8 @@ pub struct FileRead<'a> {
     pub read_bytes: u64,
     /// Whether a worker has reported a wait for a slow store.
     pub has_waited: bool,
+    /// Whether other files may be fetched.
+    pub may_prefetch: bool,
     /// When the read began and ended.
     pub time: Range<Instant>,
 }

@@ -11,6 +11,7 @@ struct Job {
     memory_bytes: u64,
     /// The reads that begin at the same time.
     threads: usize,
+    opens_whole: bool,
     cached: BTreeSet<String>,
     read: BTreeSet<String>,
     requested_files: usize,
@@ -26,6 +27,7 @@ impl Job {
             planners,
             memory_bytes: 1 << 40,
             threads: 1,
+            opens_whole: false,
             cached,
             read,
             requested_files: 0,
@@ -50,9 +52,17 @@ impl Job {
             self.now = if (turn + 1) % self.threads == 0 { time.end } else { time.start };
             self.read.insert(name.clone());
             waits += usize::from(has_waited);
-            let read =
-                FileRead { path: &format!("/top/{name}"), file_bytes: BYTES, read_bytes: BYTES, has_waited, time };
-            for task in planner.plan_files(&mut Stream::default(), read) {
+            let mut stream = Stream::default();
+            assert!(!self.opens_whole || planner.try_open_whole(&mut stream, BYTES), "an open lacks credit");
+            let read = FileRead {
+                path: &format!("/top/{name}"),
+                file_bytes: BYTES,
+                read_bytes: BYTES,
+                has_waited,
+                may_prefetch: true,
+                time,
+            };
+            for task in planner.plan_files(&mut stream, read) {
                 let below = |top: &str| format!("{top}/")["/top/".len()..].to_owned();
                 match task {
                     FileTask::List(listing) => {
@@ -122,6 +132,31 @@ fn a_shuffled_tree_stays_within_its_credit_however_many_directories_it_has() {
 }
 
 #[test]
+fn a_tree_leaves_the_opens_of_a_posix_mount_their_credit() {
+    let mut job = Job { opens_whole: true, ..Job::tree(3000, 10, 1) };
+    assert!(job.read(shuffled(3000)) <= 750);
+}
+
+#[test]
+fn opens_stop_reading_whole_files_until_one_is_used() {
+    let (planner, now) = (Planner::default(), Instant::now());
+    let mut streams = Vec::from_iter((0..100).map(|_| Stream::default()));
+    let whole = streams.iter_mut().map(|stream| planner.try_open_whole(stream, 1 << 20));
+    assert_eq!(whole.filter(|is_whole| *is_whole).count(), 8);
+    assert!(planner.try_open_whole(&mut Stream::default(), 32 << 10), "one grain is no guess");
+    let read = FileRead {
+        path: "/f",
+        file_bytes: 1 << 20,
+        read_bytes: 1 << 20,
+        has_waited: true,
+        may_prefetch: false,
+        time: now..now,
+    };
+    planner.plan_files(&mut streams[0], read);
+    assert_eq!((0..100).filter(|_| planner.try_open_whole(&mut Stream::default(), 1 << 20)).count(), 3);
+}
+
+#[test]
 fn the_processes_of_a_job_request_different_files() {
     let mut job = Job::tree(8000, 80, 8);
     let waits = job.read(shuffled(8000));
@@ -141,6 +176,13 @@ fn one_client_for_many_readers_begins_no_sooner_than_each_of_them_would() {
 #[test]
 fn a_walk_of_small_directories_goes_on_into_the_next_ones() {
     assert!(Job::tree(2000, 500, 1).read(0..2000) <= 500);
+}
+
+#[test]
+fn a_walk_of_large_directories_does_not_begin_anew_in_each() {
+    let mut job = Job::tree(30_000, 300, 1);
+    assert_eq!([0..100, 100..200].map(|directory| job.read(directory)), [6, 2]);
+    assert!(job.unread().is_empty());
 }
 
 #[test]
@@ -169,13 +211,6 @@ fn a_second_pass_is_fetched_ahead_only_if_the_files_were_evicted() {
     assert_eq!((job.read(0..300), job.requested_files), (0, requested_files));
     job.cached.clear();
     assert!(job.read(0..300) <= 2 * waits + 1);
-}
-
-#[test]
-fn a_walk_of_large_directories_does_not_begin_anew_in_each() {
-    let mut job = Job::tree(30_000, 300, 1);
-    assert_eq!([0..100, 100..200].map(|directory| job.read(directory)), [6, 2]);
-    assert!(job.unread().is_empty());
 }
 
 #[test]
