@@ -40,13 +40,6 @@ impl Window {
         ((2.0 * self.recent_bytes) as u64).min(GROWTH_BYTES_MAX)
     }
 
-    /// The same, as if the transfer had always had its speed so far: seven times its first round, not twice. Only a
-    /// transfer that guesses nothing may take that. Its times must count from its beginning.
-    pub fn full_growth_bytes(&self) -> u64 {
-        let weight = (1.0 - self.remainder_after(self.recorded_at)).max(f64::EPSILON);
-        Self { recent_bytes: self.recent_bytes / weight, ..*self }.growth_bytes()
-    }
-
     /// How much a delivered byte counts after `time`.
     fn remainder_after(&self, time: Duration) -> f64 {
         let decay_time = self.round_trip.saturating_mul(DECAY_ROUND_TRIPS).clamp(DECAY_TIME_MIN, DECAY_TIME_MAX);
@@ -70,23 +63,18 @@ mod tests {
     }
 
     /// The growth in MiB after each of two rounds. The first has 64 MiB, and the second twice as much.
-    fn growths_mib(round_trip_ms: u64) -> [[u64; 2]; 2] {
+    fn growths_mib(round_trip_ms: u64) -> [u64; 2] {
         let mut window = Window::default();
         [1, 2].map(|round| {
             window.record(round * (64 << 20), Duration::from_millis(round * round_trip_ms));
-            [window.growth_bytes() >> 20, window.full_growth_bytes() >> 20]
+            window.growth_bytes() >> 20
         })
     }
 
     #[test]
     fn opens_in_the_same_rounds_at_any_distance() {
         for round_trip_ms in [1, 20, 130, 3000] {
-            assert_eq!(growths_mib(round_trip_ms), [[128, 451], [347, 714]], "{round_trip_ms} ms");
+            assert_eq!(growths_mib(round_trip_ms), [128, 347], "{round_trip_ms} ms");
         }
-    }
-
-    #[test]
-    fn a_slow_link_gets_little_more_than_it_has_shown() {
-        assert_eq!([10_000, 60_000].map(|ms| growths_mib(ms)[0][1]), [202, 128]);
     }
 }
