@@ -102,7 +102,7 @@ fn a_part_that_is_damaged_in_memory_is_not_uploaded() {
     writer.append(&content[10 * MIB..]).unwrap();
     poll("the second part is damaged", || local.log().contains("flips a bit").then_some(()).ok_or_else(String::new));
     let error = writer.close().unwrap_err();
-    assert!(error.status() == Status::Corrupt && error.to_string().contains("sector 3072 of block 0"), "{error}");
+    assert!(error.status() == Status::Corrupt && error.to_string().contains("damaged in memory"), "{error}");
     wait_for_no_uploads(&prefix);
     assert!(!prefix.has("f"));
 }

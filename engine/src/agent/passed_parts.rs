@@ -7,8 +7,7 @@ use super::SharedWorkerState;
 use super::master::unexpected_outcome;
 use super::publication::{MASTER_TIMEOUT, Publication};
 use super::publish::final_failure;
-use bytes::Bytes;
-use citius_understore::{FileId, StagedRecord, UploadShare};
+use citius_understore::{FileId, Piece, StagedRecord, UploadShare};
 use citius_wire::units::{PAGE_BYTES, block_count, block_length};
 use citius_wire::{
     BlockId, BucketUpload, Claims, Failure, FileKey, NamespacePath, ObjectChange, ObjectOperation, ObjectOutcome,
@@ -188,12 +187,13 @@ impl SharedWorkerState {
     }
 
     /// Borrows the blocks of a part that are in this worker's memory, and reads the others into buffers, if those fit.
-    async fn content_of_part(&self, claims: &Claims, share: &UploadShare) -> Result<Vec<Bytes>, Failure> {
+    async fn content_of_part(&self, claims: &Claims, share: &UploadShare) -> Result<Vec<Piece>, Failure> {
         let mut content = Vec::new();
         for index in 0..block_count(claims.length, claims.block_bytes) as u32 {
             let length = block_length(claims.length, claims.block_bytes, index);
-            if let Ok(bytes) = self.borrow_memory(claims, BlockId { file: claims.file, index }, 0..length).await {
-                content.push(bytes);
+            let borrowed = self.borrow_memory(claims, BlockId { file: claims.file, index }).await.ok();
+            if let Some(block) = borrowed.filter(|block| block.unverified().len() == length as usize) {
+                content.push(block);
                 continue;
             }
             let start = u64::from(index) * u64::from(claims.block_bytes);
@@ -204,7 +204,7 @@ impl SharedWorkerState {
                 if !room.fits() {
                     return Err(refusal("the worker's memory has no room for the part"));
                 }
-                content.push(room.fill(self.read_unpersisted(claims, piece).await?));
+                content.push(room.fill(self.read_unpersisted(claims, piece).await?).into());
             }
         }
         Ok(content)

@@ -141,7 +141,8 @@ impl Attempt {
             let room = publication.share.room_for_buffer(end - start);
             let bytes = room.fill(self.worker_state.read_unpersisted(source, start..end).await?);
             let is_small = source.length <= PUT_BYTES_MAX as u64;
-            let written = if is_small { publication.write_whole(bytes).await } else { publication.write(bytes).await };
+            let written =
+                if is_small { publication.write_whole(bytes).await } else { publication.write(bytes.into()).await };
             written.map_err(failure_of)?;
         }
         Ok(())

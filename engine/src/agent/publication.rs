@@ -17,8 +17,8 @@ use super::group_commit::{GroupCommit, Turn};
 use super::master::unexpected_outcome;
 use bytes::Bytes;
 use citius_understore::{
-    AttributeChange, Condition, Error as StoreError, FileId, KeptAttributes, Part, SmallFile, Staged, StagedBody,
-    StagedRecord, StorePath, UnderStore, UploadShare, VersionToken,
+    AttributeChange, Condition, Error as StoreError, FileId, KeptAttributes, Part, Piece, SmallFile, Staged,
+    StagedBody, StagedRecord, StorePath, UnderStore, UploadShare, VersionToken,
 };
 use citius_wire::{
     Attributes, Failure, FileKey, LABEL_PROPERTY, Label, MountId, ObjectOperation, ObjectOutcome, Operation, Outcome,
@@ -32,7 +32,7 @@ use std::time::{Duration, UNIX_EPOCH};
 pub(super) const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The operations that error messages name.
-const WRITING: &str = "writing";
+pub(super) const WRITING: &str = "writing";
 pub(super) const PUBLISHING: &str = "publishing";
 const COPYING: &str = "copying";
 
@@ -221,8 +221,8 @@ impl<'a> Publication<'a> {
     }
 
     /// Appends bytes.
-    pub(super) async fn write(&mut self, bytes: Bytes) -> Result<(), StepError> {
-        let written = self.begin_with_metadata(false).await?.write(bytes).await;
+    pub(super) async fn write(&mut self, piece: Piece) -> Result<(), StepError> {
+        let written = self.begin_with_metadata(false).await?.write_piece(piece).await;
         // Record the multipart upload in the master's log even if the write failed. A store that refused the parts may
         // also refuse to abort the upload, and the master can then retry the abort.
         let logged = self.log_upload().await;
@@ -272,7 +272,7 @@ impl<'a> Publication<'a> {
         let (store, path) = self.target().await?;
         if !shares_syncs(&*store) {
             self.length = Some(content.len() as u64);
-            return self.write(content).await;
+            return self.write(content.into()).await;
         }
         let file = SmallFile { path, file_id: FileId(self.id.0), content };
         let staged = self.worker_state.shared_syncs.staging.run(self.mount, file, |files| store.stage_all(files)).await;

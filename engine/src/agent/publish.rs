@@ -24,13 +24,12 @@
 
 use crate::agent::SharedWorkerState;
 use crate::agent::master::is_transient;
-use crate::agent::publication::{CopiedRange, CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError};
+use crate::agent::publication::{CopiedRange, CopySource, MASTER_TIMEOUT, PUBLISHING, Publication, StepError, WRITING};
 use crate::agent::written::Fill;
 use crate::error::stopping;
 use crate::shard::keeps_blocks;
-use bytes::Bytes;
 use citius_rpc::{Backoff, Tokio};
-use citius_understore::{Condition, Settled, StagedBody, StagedRecord, VersionToken};
+use citius_understore::{Condition, Piece, Settled, StagedBody, StagedRecord, VersionToken};
 use citius_wire::units::{PART_BYTES, SECTOR_BYTES};
 use citius_wire::{
     Attributes, Claims, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Published, Status, UploadName,
@@ -290,7 +289,7 @@ struct WrittenFile<'a> {
 }
 
 /// A part of a file that is staged in one step.
-enum Piece<'a> {
+enum Section<'a> {
     /// These bytes of its block.
     Written(Range<usize>),
     Copied(&'a CopiedRange),
@@ -323,24 +322,24 @@ impl WrittenFile<'_> {
         }
         let start = u64::from(index) * u64::from(self.claims.block_bytes);
         let block = start..start + u64::from(length);
-        let pieces = if self.has_taken_parts { Vec::new() } else { self.pieces(block, copied)? };
-        let first_written = pieces.iter().find_map(|piece| match piece {
-            Piece::Written(range) => Some(range.start / SECTOR_BYTES * SECTOR_BYTES),
-            Piece::Copied(_) => None,
+        let sections = if self.has_taken_parts { Vec::new() } else { self.sections(block, copied)? };
+        let first_written = sections.iter().find_map(|section| match section {
+            Section::Written(range) => Some(range.start / SECTOR_BYTES * SECTOR_BYTES),
+            Section::Copied(_) => None,
         });
         let (skipped, bytes) = match first_written {
             Some(first) => (first, self.read(index, first..length as usize, Fill::Sealed).await?),
-            None => (0, Bytes::new()),
+            None => (0, Piece::default()),
         };
         self.publication.begin().await?;
         self.is_partly_staged = true;
-        for piece in pieces {
-            self.length += match piece {
-                Piece::Written(range) => {
-                    let written = bytes.slice(range.start - skipped..range.end - skipped);
+        for section in sections {
+            self.length += match section {
+                Section::Written(range) => {
+                    let written = self.intact(bytes.slice(range.start - skipped..range.end - skipped))?;
                     self.publication.write(written).await.map(|()| range.len() as u64)
                 }
-                Piece::Copied(copied) => self.publication.append_copy(copied).await.map(|()| copied.len()),
+                Section::Copied(copied) => self.publication.append_copy(copied).await.map(|()| copied.len()),
             }?;
         }
         self.is_partly_staged = false;
@@ -364,16 +363,18 @@ impl WrittenFile<'_> {
             return;
         }
         let range = staged as usize..if self.length == 0 { parts_end + SECTOR_BYTES } else { parts_end };
-        let mut parts = match self.read(index, range.clone(), Fill::Growing).await {
+        let bytes = match self.read(index, range.clone(), Fill::Growing).await {
             Ok(bytes) => bytes,
             Err(failure) => return tracing::debug!(%failure, "cannot upload parts before their block is sealed"),
         };
         if self.publication.begin().await.is_err() {
             return;
         }
-        let next_sector = Bytes::copy_from_slice(&parts.split_off(parts_end - range.start));
-        for bytes in [parts, next_sector].into_iter().filter(|bytes| !bytes.is_empty()) {
-            if let Err(error) = self.publication.write(bytes).await {
+        let sectors = |range| bytes.slice(range).expect("whole sectors are not verified");
+        let parts_bytes = parts_end - range.start;
+        let pieces = [sectors(0..parts_bytes), sectors(parts_bytes..range.len()).copied()];
+        for piece in pieces.into_iter().filter(|piece| !piece.unverified().is_empty()) {
+            if let Err(error) = self.publication.write(piece).await {
                 self.unreported = Some(final_failure(error.into()));
                 return self.publication.abandon().await;
             }
@@ -381,8 +382,12 @@ impl WrittenFile<'_> {
         self.length += range.len() as u64;
     }
 
-    async fn read(&mut self, index: u32, range: Range<usize>, fill: Fill) -> Result<Bytes, Failure> {
+    async fn read(&mut self, index: u32, range: Range<usize>, fill: Fill) -> Result<Piece, Failure> {
         self.worker_state.read_written(self.claims, (index, range), fill, &self.publication.share).await
+    }
+
+    fn intact<T>(&self, verified: citius_understore::Result<T>) -> Result<T, Failure> {
+        verified.map_err(|error| self.publication.failure(WRITING, &error))
     }
 
     /// Any failure is final, because the staged bytes then differ from the block.
@@ -394,23 +399,23 @@ impl WrittenFile<'_> {
             return Err(Failure::invalid(format!("block {index} was not staged with {length} bytes")));
         }
         let bytes = self.read(index, 0..length as usize, Fill::Sealed).await?;
-        self.publication.rewrite(start, bytes, changed).await?;
+        self.publication.rewrite(start, self.intact(bytes.verified())?, changed).await?;
         self.is_partly_staged = false;
         self.worker_state.notify_staged(self.claims, index).await;
         Ok(())
     }
 
-    /// The pieces that are left to stage of a block. `stage_parts`, or a range from an earlier block, may have covered
+    /// The sections that are left to stage of a block. `stage_parts`, or a range from an earlier block, may have covered
     /// its beginning.
-    fn pieces<'a>(&self, block: Range<u64>, copied: &'a [CopiedRange]) -> Result<Vec<Piece<'a>>, Failure> {
+    fn sections<'a>(&self, block: Range<u64>, copied: &'a [CopiedRange]) -> Result<Vec<Section<'a>>, Failure> {
         let invalid = |text| Err(Failure::invalid(format!("{}: {text}", self.claims.path)));
         if self.length < block.start {
             return invalid("only the last block may be short");
         }
         let written = |from: u64, to: u64| {
-            (from < to).then(|| Piece::Written((from - block.start) as usize..(to - block.start) as usize))
+            (from < to).then(|| Section::Written((from - block.start) as usize..(to - block.start) as usize))
         };
-        let mut pieces = Vec::new();
+        let mut sections = Vec::new();
         let mut position = self.length;
         for next in copied {
             let is_in_source = !next.range.is_empty() && next.range.end <= next.source.length;
@@ -418,11 +423,11 @@ impl WrittenFile<'_> {
             {
                 return invalid("a copied range must begin in its block, and lie in a file of the same mount");
             }
-            pieces.extend(written(position, next.offset).into_iter().chain([Piece::Copied(next)]));
+            sections.extend(written(position, next.offset).into_iter().chain([Section::Copied(next)]));
             position = next.offset + next.len();
         }
-        pieces.extend(written(position, block.end));
-        Ok(pieces)
+        sections.extend(written(position, block.end));
+        Ok(sections)
     }
 
     /// Stages a small file of which nothing is staged yet.
@@ -431,12 +436,12 @@ impl WrittenFile<'_> {
             return Ok(());
         }
         let content = match length {
-            0 => Bytes::new(),
+            0 => Piece::default(),
             _ => self.read(0, 0..length as usize, Fill::Sealed).await?,
         };
         self.worker_state.store_to_write(self.claims.mount).await?;
         self.is_partly_staged = true;
-        self.publication.write_whole(content).await?;
+        self.publication.write_whole(self.intact(content.verified())?).await?;
         (self.is_partly_staged, self.next_index, self.length) = (false, 1, length);
         Ok(())
     }

@@ -8,9 +8,9 @@
 use super::master::unexpected_workers_outcome;
 use super::peers::{PeerRequest, shard_for};
 use super::{PEER_TIMEOUT, SharedWorkerState};
-use crate::index::verify_sectors;
 use bytes::Bytes;
-use citius_wire::units::{SECTOR_BYTES, block_length};
+use citius_understore::Piece;
+use citius_wire::units::block_length;
 use citius_wire::{
     BlockId, Claims, Failure, Holders, Member, Origin, ReadMode, Status, WorkersOperation, WorkersOutcome,
 };
@@ -78,26 +78,22 @@ impl SharedWorkerState {
 
     /// Copies bytes out of a block, so that a slow under-store never holds memory that writers wait for.
     async fn read_memory(&self, claims: &Claims, block: BlockId, range: Range<u32>) -> Result<Bytes, Failure> {
-        self.borrow_memory(claims, block, range).await.map(|bytes| Bytes::copy_from_slice(&bytes))
+        let whole = self.borrow_memory(claims, block).await?;
+        let range = range.start as usize..range.end as usize;
+        let piece = (range.end <= whole.unverified().len()).then(|| whole.slice(range).ok()).flatten();
+        piece.and_then(|piece| piece.copied().verified().ok()).ok_or_else(|| {
+            Failure::new(Status::Corrupt, format!("block {} of {} is damaged in memory", block.index, claims.path))
+        })
     }
 
-    /// Borrows verified bytes of a block in this worker's memory.
-    pub(super) async fn borrow_memory(
-        &self,
-        claims: &Claims,
-        block: BlockId,
-        range: Range<u32>,
-    ) -> Result<Bytes, Failure> {
+    /// Borrows a block in this worker's memory.
+    pub(super) async fn borrow_memory(&self, claims: &Claims, block: BlockId) -> Result<Piece, Failure> {
         let shard = self.registration.member.shard_of(claims.place, block.index);
         let shared = self.shards.share_block(shard, block).await.map_err(|failure| {
             let status = if failure.status.is_retryable() { Status::Unavailable } else { Status::NotFound };
             Failure { status, ..failure }
         })?;
-        let start = range.start as usize;
-        let bytes = shared.bytes.get(start..range.end as usize).map(|bytes| shared.bytes.slice_ref(bytes));
-        bytes.filter(|bytes| verify_sectors(bytes, &shared.crcs[start / SECTOR_BYTES..]).is_ok()).ok_or_else(|| {
-            Failure::new(Status::Corrupt, format!("block {} of {} is damaged in memory", block.index, claims.path))
-        })
+        Ok(Piece::of_sectors(shared.bytes, shared.crcs))
     }
 
     /// The other workers of the current ring that held a block when its file was opened.

@@ -2,10 +2,8 @@
 
 use super::peers::{PeerRequest, shard_for};
 use super::{PEER_TIMEOUT, SharedWorkerState};
-use crate::index::verify_sectors;
 use crate::shard::keeps_blocks;
-use bytes::Bytes;
-use citius_understore::UploadShare;
+use citius_understore::{Piece, UploadShare};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{BlockId, Claims, Failure, Member, Origin, ReadMode, Staged, Status};
 use std::ops::Range;
@@ -20,14 +18,14 @@ pub(super) enum Fill {
 }
 
 impl SharedWorkerState {
-    /// Reads verified bytes of a block. The range begins with a sector.
+    /// Reads bytes of a block. The range begins with a sector.
     pub(super) async fn read_written(
         &self,
         claims: &Claims,
         (index, range): (u32, Range<usize>),
         fill: Fill,
         share: &UploadShare,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Piece, Failure> {
         let Origin::Writer { epoch, .. } = claims.origin else {
             return Err(Failure::new(Status::PermissionDenied, "only a file being written can be staged"));
         };
@@ -45,7 +43,8 @@ impl SharedWorkerState {
         let mode = if fill == Fill::Sealed { ReadMode::Cache } else { ReadMode::Resident };
         let request = PeerRequest { claims, key: self.signing_key()?, mode, timeout: PEER_TIMEOUT };
         let in_file = start + range.start as u64..start + range.end as u64;
-        self.peers.read(&self.cache, &peer, &request, in_file).await.map(|bytes| room.fill(bytes)).map_err(|failure| {
+        let read = self.peers.read(&self.cache, &peer, &request, in_file).await;
+        read.map(|bytes| room.fill(bytes).into()).map_err(|failure| {
             let is_here = |other: &Member| other.worker == member.worker && other.incarnation == member.incarnation;
             if !failure.status.is_retryable() || self.view().ring.members.iter().any(is_here) {
                 return failure;
@@ -62,7 +61,7 @@ impl SharedWorkerState {
         shard: u16,
         (index, range): (u32, Range<usize>),
         fill: Fill,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Piece, Failure> {
         let block = BlockId { file: claims.file, index };
         let (shared, skipped) = match fill {
             Fill::Sealed => (self.shards.share_block(shard, block).await?, range.start),
@@ -72,16 +71,7 @@ impl SharedWorkerState {
             let (found, length) = (shared.bytes.len(), range.end);
             return Err(Failure::invalid(format!("block {index} has {found} bytes, but the request says {length}")));
         }
-        let bytes = shared.bytes.slice(skipped..);
-        verify_sectors(&bytes, &shared.crcs[skipped / SECTOR_BYTES..]).map_err(|sector| {
-            let (sector, path) = (range.start / SECTOR_BYTES + sector, &claims.path);
-            let words = format!(
-                "sector {sector} of block {index} of {path} was damaged in memory before it was stored: write the file \
-                 again"
-            );
-            Failure::new(Status::Corrupt, words)
-        })?;
-        Ok(bytes)
+        Ok(Piece::of_sectors(shared.bytes.slice(skipped..), &shared.crcs[skipped / SECTOR_BYTES..]))
     }
 
     /// Tells the shard that holds a block that the under-store has the block too. If that fails, the block only stays

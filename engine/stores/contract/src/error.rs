@@ -245,6 +245,9 @@ pub enum Error {
         /// The version that exists instead.
         reason: String,
     },
+    /// Bytes of a write no longer match the checksums that they got on arrival.
+    #[error("its bytes were damaged in memory before they were stored: write the file again")]
+    Damaged,
     /// The store copied something other than the requested version.
     #[error("{path}: the under-store made a wrong copy ({reason}); nothing was deleted: check the file at this path")]
     WrongCopy {
@@ -491,6 +494,7 @@ impl Error {
             Self::TimedOut { .. } | Self::Unresponsive { .. } => Status::TimedOut,
             Self::Unreachable { .. } | Self::Throttled { .. } | Self::Cancelled { .. } => Status::Unavailable,
             Self::Io { source, .. } if is_server_unreachable(source) => Status::Unavailable,
+            Self::Damaged => Status::Corrupt,
             Self::WrongLength { .. }
             | Self::WrongRange { .. }
             | Self::ChecksumMismatch { .. }

@@ -26,6 +26,7 @@
 //! | `bridge.rs` | [`Bridge`]: fetches for threads that must not block |
 //! | `budget.rs` | [`Budget`]: the bytes that a worker's transfers have in flight |
 //! | `upload_window.rs`, `buffers.rs` | the limits of an upload within that: the speed of its link, and the worker's memory |
+//! | `piece.rs` | [`Piece`]: bytes of a write, with the checksums that they got on arrival |
 //! | `name_order.rs` | converts key order to name order in bounded memory |
 //! | `traffic/` | [`Traffic`]: concurrency limit, retries, circuit breaker, bandwidth limit and counters of a mount |
 //! | `outage.rs` | [`Outage`]: lets callers with an older answer stop waiting for a store that is away |
@@ -51,6 +52,7 @@ mod mounted;
 pub mod name_order;
 mod outage;
 mod path;
+mod piece;
 mod read_only;
 mod registry;
 mod secret;
@@ -81,6 +83,7 @@ pub use local::{CallTimeouts, Folder, LocalDirectory, LocalStore, LocalVersion, 
 pub use mount::{MountSpec, with_lowercase_scheme};
 pub use outage::Outage;
 pub use path::{COMPONENT_BYTES_MAX, PATH_BYTES_MAX, STAGING, StorePath, check_component, is_reserved};
+pub use piece::Piece;
 pub use registry::{Backend, FOLDERS, Open, Registry};
 pub use secret::{is_shown, redact};
 pub use spelling::{did_you_mean, nearest};

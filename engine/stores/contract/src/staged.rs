@@ -36,7 +36,7 @@ use bytes::Bytes;
 use citius_wire::AttributeChange;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::{Condition, Error, ObjectMetadata, Result, STAGING, StorePath, UploadShare, VersionToken};
+use crate::{Condition, Error, ObjectMetadata, Piece, Result, STAGING, StorePath, UploadShare, VersionToken};
 
 /// Maximum number of parts of an upload, as in S3.
 pub const PARTS_MAX: usize = 10_000;
@@ -216,6 +216,11 @@ pub trait Staged: Send + Sync {
     /// Appends bytes. When this returns they may be buffered, uploaded or written.
     async fn write(&mut self, bytes: Bytes) -> Result<()>;
 
+    /// Appends bytes that may not be verified yet. If they are damaged, this or a later call up to the seal fails.
+    async fn write_piece(&mut self, piece: Piece) -> Result<()> {
+        self.write(piece.verified()?).await
+    }
+
     /// Makes the store copy all `len` bytes of a version of one of its own files, instead of receiving bytes with
     /// [`Staged::write`]. In an object store the copy gets the properties of its source,
     /// such as its encryption key, so the adapter reads and sends the bytes itself if the store cannot copy.
@@ -250,7 +255,7 @@ pub trait Staged: Send + Sync {
 
     /// Sends a part to such an upload for the path of this write, and returns its tag. A request may land late, so a
     /// number must always get the same content.
-    async fn put_part(&self, upload: &StagedRecord, number: u32, content: Vec<Bytes>) -> Result<String> {
+    async fn put_part(&self, upload: &StagedRecord, number: u32, content: Vec<Piece>) -> Result<String> {
         let _ = (number, content);
         Err(Error::NotSupported { store: upload.path.to_string(), operation: JOIN_PARTS })
     }

@@ -20,7 +20,7 @@ use super::{
 use citius_store_http::{DOT_SEGMENTS, has_dot_segments};
 use citius_understore::{
     COPY, Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, EventQueue, FileId,
-    ObjectMetadata, Part, Result,
+    ObjectMetadata, Part, Piece, Result,
 };
 
 /// Length, version and time of an object.
@@ -500,6 +500,18 @@ pub trait Protocol: Send + Sync {
         content: Vec<Bytes>,
         new: &NewObject,
     ) -> Result<Part>;
+
+    /// The same for bytes that may not be verified yet. A store that checks their CRC can leave that out.
+    async fn put_pieces(
+        &self,
+        key: &str,
+        upload_id: &str,
+        number: u32,
+        content: &[Piece],
+        new: &NewObject,
+    ) -> Result<Part> {
+        self.put_part(key, upload_id, number, Piece::verify_all(content)?, new).await
+    }
 
     /// Whether a part may be sent again although the store has taken it, or is still receiving it.
     fn takes_parts_twice(&self) -> bool {

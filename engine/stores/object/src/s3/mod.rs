@@ -141,7 +141,7 @@ use crate::object::{
 use citius_store_http::{BufferedResponse, DOT_SEGMENTS, StreamedResponse, header_of, http_time_ms, length_of};
 use citius_understore::{
     Call, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, Error, EventQueue, FileId, Operation, Part,
-    Result, retry_while_contended,
+    Piece, Result, retry_while_contended,
 };
 
 /// Retries of a conditional write that conflicts with others.
@@ -693,20 +693,34 @@ impl Protocol for S3 {
         upload_id: &str,
         number: u32,
         content: Vec<Bytes>,
+        new: &NewObject,
+    ) -> Result<Part> {
+        self.put_pieces(key, upload_id, number, &Vec::from_iter(content.into_iter().map(Piece::from)), new).await
+    }
+
+    async fn put_pieces(
+        &self,
+        key: &str,
+        upload_id: &str,
+        number: u32,
+        pieces: &[Piece],
         _: &NewObject,
     ) -> Result<Part> {
+        let content = Vec::from_iter(pieces.iter().map(|piece| piece.unverified().clone()));
         let len = content.iter().map(|bytes| bytes.len() as u64).sum();
         let text = number.to_string();
         let query = [("partNumber", text.as_str()), ("uploadId", upload_id)];
         let digest = self.client.dialect.sent_digest(&content).await;
         let mut is_first_try = true;
         let answer = loop {
-            let crc = self.crc_of_part(&content, std::mem::take(&mut is_first_try)).await;
+            let crc = self.protect_part(pieces, std::mem::take(&mut is_first_try)).await?;
             let digest = digest.iter().map(|(name, value)| (*name, value.as_str()));
             let headers: Vec<_> = digest.chain(crc.iter().flat_map(PartCrc::headers)).collect();
             let put = Request::new(Operation::Write, Method::PUT, key);
             let put = Request { query: &query, headers: &headers, content: content.clone(), ..put };
-            let answer = self.client.send_checked(&put).await?;
+            // The store's refusal does not tell whether the bytes were damaged here or on the way.
+            let answer = self.client.send_checked(&put).await;
+            let answer = answer.map_err(|error| Piece::verify_all(pieces).err().unwrap_or(error))?;
             if self.part_digests.confirm(crc.as_ref(), &answer) {
                 break answer;
             }

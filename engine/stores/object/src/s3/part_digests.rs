@@ -2,7 +2,8 @@
 //!
 //! SHA-256 costs as much as all other work on an uploaded byte. Over HTTPS, TLS already keeps others from changing the
 //! content, so a CRC that the store checks is enough against damage. The SHA-256 is dropped once the store has shown
-//! that it does, by returning the CRC of a part.
+//! that it does, by returning the CRC of a part. So is the comparison with the checksums of the sectors, from which that
+//! CRC is combined.
 //!
 //! A store other than Amazon's is probed first, with an upload of one byte, once for each mount. It must refuse a wrong
 //! CRC. It must also complete that upload, because it could take such parts, and then refuse them when they can no longer
@@ -10,6 +11,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http::Method;
 use tokio::sync::OnceCell;
@@ -19,9 +21,9 @@ use super::{
     client::{Failure, Request},
     probe::probe_key,
 };
-use crate::object::{DigestKind, NewObject, Properties, Protocol, random_file_id};
+use crate::object::{NewObject, Properties, Protocol, random_file_id};
 use citius_store_http::BufferedResponse;
-use citius_understore::{Condition, Idempotency, Operation, Part, Result};
+use citius_understore::{Condition, Idempotency, Operation, Part, Piece, Result};
 
 const CRC_HEADER: &str = "x-amz-checksum-crc32";
 /// Tells the signer to leave the content out.
@@ -63,26 +65,35 @@ impl PartDigests {
 }
 
 impl PartCrc {
+    fn new(crc: u32, is_alone: bool) -> Self {
+        Self { base64: BASE64_STANDARD.encode(crc.to_be_bytes()), is_alone }
+    }
+
     pub(super) fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
         [(CRC_HEADER, self.base64.as_str())].into_iter().chain(self.is_alone.then_some(UNSIGNED))
     }
 }
 
 impl S3 {
-    /// The CRC to send with a part. A part that is sent again is always signed.
-    pub(super) async fn crc_of_part(&self, content: &[Bytes], is_first_try: bool) -> Option<PartCrc> {
-        let PartDigests { prefix, takes_crc, is_checked } = &self.part_digests;
-        let prefix = prefix.as_ref()?;
+    /// Returns the CRC to send with a part, and verifies the part unless the store is known to check that CRC. A part
+    /// that is sent again is always verified and signed.
+    pub(super) async fn protect_part(&self, content: &[Piece], is_first_try: bool) -> Result<Option<PartCrc>> {
+        let takes_crc = self.takes_crc().await;
+        let is_alone = takes_crc && is_first_try && self.part_digests.is_checked.load(Relaxed);
+        if !is_alone {
+            Piece::verify_all(content)?;
+        }
+        Ok(if takes_crc { Some(PartCrc::new(Piece::crc_of(content).await, is_alone)) } else { None })
+    }
+
+    async fn takes_crc(&self) -> bool {
+        let Some(prefix) = &self.part_digests.prefix else { return false };
         let probe = async {
             let found = self.probe_crc(&probe_key(prefix)).await;
             tracing::debug!(endpoint = self.endpoint(), ?found, "probed whether the store checks the CRCs of parts");
             found.unwrap_or(false)
         };
-        if !*takes_crc.get_or_init(|| Box::pin(probe)).await {
-            return None;
-        }
-        let base64 = DigestKind::Crc32.of(content).await.to_base64();
-        Some(PartCrc { base64, is_alone: is_first_try && is_checked.load(Relaxed) })
+        *self.part_digests.takes_crc.get_or_init(|| Box::pin(probe)).await
     }
 
     async fn probe_crc(&self, key: &str) -> Result<bool> {
@@ -99,7 +110,7 @@ impl S3 {
     /// Sends two parts with the CRC of the first, and completes the upload if only that one is taken.
     async fn complete_probe(&self, key: &str, upload_id: &str, new: &NewObject) -> Result<bool> {
         let [content, other] = [b"-", b"+"].map(|byte| vec![Bytes::from_static(byte)]);
-        let crc = PartCrc { base64: DigestKind::Crc32.of(&content).await.to_base64(), is_alone: true };
+        let crc = PartCrc::new(Piece::crc_of(&[content[0].clone().into()]).await, true);
         let headers = Vec::from_iter(crc.headers());
         let queries = ["1", "2"].map(|number| [("partNumber", number), ("uploadId", upload_id)]);
         let [right, wrong] = [(&queries[0], content), (&queries[1], other)].map(|(query, content)| {

@@ -52,7 +52,7 @@ async fn a_completion_counts_only_if_its_object_shows() {
         let path = StorePath::parse("f").unwrap();
         let mut begun = store.stage(&path, UPLOAD, None).await.unwrap();
         begun.begin_upload().await.unwrap();
-        let tag = begun.put_part(&begun.record(), 1, vec!["abc".into()]).await.unwrap();
+        let tag = begun.put_part(&begun.record(), 1, vec![Bytes::from("abc").into()]).await.unwrap();
         let mut write = store.stage(&path, FileId([2; 16]), None).await.unwrap();
         write.take_parts(&begun.record(), vec![Part { number: 1, len: 3, tag }]).unwrap();
         assert_eq!(write.seal().await.unwrap().file_id, UPLOAD);

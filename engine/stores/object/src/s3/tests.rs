@@ -130,7 +130,8 @@ enum Crcs {
     Uncompleted,
 }
 
-/// Records how each part is protected. It returns the CRC of each part but those with the number 4.
+/// Records how each part is protected. It returns the CRC of each part but those with the number 4, and refuses
+/// those with the number 7.
 #[derive(Debug, Clone)]
 struct ReturnsCrcs {
     crcs: Crcs,
@@ -140,6 +141,22 @@ struct ReturnsCrcs {
 }
 
 impl ReturnsCrcs {
+    fn bucket(crcs: Crcs, is_amazon: bool, url: &str) -> (Self, S3) {
+        let keys = v4::AccessKeys { id: Secret::new("k"), secret: Secret::new("s"), token: None };
+        let signer = signers::V4Signer {
+            source: Arc::new(Arc::new(keys)),
+            scheme: &v4::AWS4,
+            region: String::new(),
+            root: String::new(),
+            signs_content: true,
+            endpoint: String::new(),
+            advice: &ADVICE,
+        };
+        let server = Self { crcs, parts: Arc::default(), probes: Arc::default() };
+        let s3 = signed_bucket(server.clone(), TrafficSettings::default(), dialect::S3.rules, Some(Arc::new(signer)));
+        (server, S3 { part_digests: PartDigests::new(is_amazon, url, "top"), ..s3 })
+    }
+
     fn answer_probe(&self, request: &HttpRequest) -> (u16, &'static str) {
         let (query, mut probes) = (request.uri().query().unwrap_or_default(), self.probes.lock());
         match *request.method() {
@@ -175,7 +192,10 @@ impl HttpService for ReturnsCrcs {
                 (sha, None) if sha.starts_with("15e2b0d3") => "sha",
                 other => panic!("{other:?}"),
             });
-            (200, "")
+            match request.uri().to_string().contains("partNumber=7") {
+                true => (400, "<Error><Code>BadDigest</Code></Error>"),
+                false => (200, ""),
+            }
         };
         let mut answer = Response::builder().status(status).header("etag", "\"v\"");
         if let Some(crc) = crc.filter(|_| !request.uri().to_string().contains("partNumber=4")) {
@@ -195,23 +215,38 @@ async fn a_part_is_unsigned_only_over_https_and_while_the_store_checks_its_crc()
         (false, "https://b", Crcs::OnlyReturned, &["sha"; 6]),
         (false, "https://b", Crcs::Uncompleted, &["sha"; 6]),
     ] {
-        let keys = v4::AccessKeys { id: Secret::new("k"), secret: Secret::new("s"), token: None };
-        let signer = signers::V4Signer {
-            source: Arc::new(Arc::new(keys)),
-            scheme: &v4::AWS4,
-            region: String::new(),
-            root: String::new(),
-            signs_content: true,
-            endpoint: String::new(),
-            advice: &ADVICE,
-        };
-        let server = ReturnsCrcs { crcs, parts: Arc::default(), probes: Arc::default() };
-        let s3 = signed_bucket(server.clone(), TrafficSettings::default(), dialect::S3.rules, Some(Arc::new(signer)));
-        let s3 = S3 { part_digests: PartDigests::new(is_amazon, url, "top"), ..s3 };
+        let (server, s3) = ReturnsCrcs::bucket(crcs, is_amazon, url);
         let new = NewObject { file_id: FileId([1; 16]), properties: Properties::default() };
         for number in 1..=6 {
             s3.put_part("f", "u", number, vec![Bytes::from_static(b"123456789")], &new).await.unwrap();
         }
         assert_eq!((&server.parts.lock()[..], server.probes.lock().len()), (expected, 0), "{url}, {crcs:?}");
     }
+}
+
+/// The server panics at any CRC but that of the right bytes.
+#[tokio::test(start_paused = true)]
+async fn a_part_that_was_damaged_in_memory_is_sent_only_with_the_crc_of_the_right_bytes() {
+    let damaged = Piece::of_sectors("123456780".into(), [crc32fast::hash(b"123456789")]);
+    let new = NewObject { file_id: FileId([1; 16]), properties: Properties::default() };
+    for (is_amazon, url, crcs, number, is_sent) in [
+        (false, "https://b", Crcs::Checked, 7, true),
+        (false, "https://b", Crcs::Checked, 4, true),
+        (false, "https://b", Crcs::OnlyReturned, 1, false),
+        (true, "https://b", Crcs::Checked, 1, false),
+        (true, "http://b", Crcs::Checked, 1, false),
+    ] {
+        let (server, s3) = ReturnsCrcs::bucket(crcs, is_amazon, url);
+        let sent = s3.put_pieces("f", "u", number, std::slice::from_ref(&damaged), &new).await;
+        assert!(matches!(sent, Err(Error::Damaged)), "{url}, {crcs:?}, {number}: {sent:?}");
+        assert_eq!(!server.parts.lock().is_empty(), is_sent, "{url}, {crcs:?}, {number}");
+    }
+}
+
+#[tokio::test]
+async fn a_small_file_that_was_damaged_in_memory_is_not_sealed() {
+    let store = store_of(ReturnsCrcs::bucket(Crcs::Checked, true, "https://b").1);
+    let mut staged = store.stage(&StorePath::parse("f").unwrap(), FileId([1; 16]), None).await.unwrap();
+    staged.write_piece(Piece::of_sectors("damaged".into(), [0])).await.unwrap();
+    assert!(matches!(staged.seal().await, Err(Error::Damaged)));
 }

@@ -78,7 +78,7 @@ impl StagedObject {
         self.add_range(base).await?;
         for bytes in added {
             self.read_short_range().await?;
-            self.buffer(bytes).await?;
+            self.buffer(bytes.into()).await?;
         }
         Ok(())
     }

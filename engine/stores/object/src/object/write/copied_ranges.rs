@@ -89,7 +89,7 @@ impl StagedObject {
 
     async fn read_range(&mut self, copied: CopiedRange) -> Result<()> {
         let content = self.inner.read_range(&copied, &self.share).await?;
-        self.buffer(content).await
+        self.buffer(content.into()).await
     }
 
     async fn copy_part(&mut self, copied: CopiedRange) -> Result<()> {
@@ -137,7 +137,7 @@ impl Inner {
             || self.protocol.copy_part(key, object, &upload.key, &upload.upload_id, number, copied.range.clone());
         match retry_while_unavailable(copy).await {
             Err(Error::NotSupported { .. }) => {
-                self.send_part(upload, number, vec![self.read_range(copied, share).await?]).await
+                self.send_part(upload, number, vec![self.read_range(copied, share).await?.into()]).await
             }
             part => part,
         }

@@ -49,8 +49,8 @@ use super::{
 };
 use citius_understore::{
     AttributeChange, Budget, Condition, ConditionCheck, ConditionalRequest, ConditionalWrite, DESCRIBES_COPY, Error,
-    FileId, ObjectMetadata, OrphanedWrite, Part, Result, Settled, Staged, StagedBody, StagedRecord, Status, StorePath,
-    SweepReport, UploadShare, VersionToken, catch_up_time, ordered_parts, steady_now_ms, time_to_send,
+    FileId, ObjectMetadata, OrphanedWrite, Part, Piece, Result, Settled, Staged, StagedBody, StagedRecord, Status,
+    StorePath, SweepReport, UploadShare, VersionToken, catch_up_time, ordered_parts, steady_now_ms, time_to_send,
 };
 
 /// The time after its seal within which a write must be published, if only a deadline can stop it. That applies to
@@ -85,7 +85,7 @@ pub(super) struct StagedObject {
     append: Option<Append>,
     part_sizes: PartSizes,
     share: UploadShare,
-    buffered: Vec<Bytes>,
+    buffered: Vec<Piece>,
     buffered_bytes: u64,
     /// A range to copy that is too short for any part but the last. It is held back until it is known whether more
     /// bytes follow. The buffer is empty while this is set.
@@ -219,7 +219,8 @@ impl StagedObject {
         let read = async {
             self.take_properties_of(&source).await?;
             if self.len > 0 {
-                self.buffered = vec![inner.read_piece(&source.key, &source.object, &(0..self.len)).await?.into()];
+                let content = inner.read_piece(&source.key, &source.object, &(0..self.len)).await?;
+                self.buffered = vec![Bytes::from(content).into()];
             }
             self.copied = None;
             Ok(None)
@@ -252,6 +253,8 @@ impl StagedObject {
         }
         self.copy_last_range().await?;
         if self.upload_id.is_none() && self.buffered_bytes <= self.inner.protocol.rules().small_bytes_max {
+            // Damage must be found before the intent to publish is logged.
+            self.buffered = Piece::verify_all(&self.buffered)?.into_iter().map(Piece::from).collect();
             self.inner.traffic.pace_write(self.buffered_bytes).await;
             return Ok(None);
         }
@@ -319,7 +322,15 @@ impl Staged for StagedObject {
     async fn write(&mut self, bytes: Bytes) -> Result<()> {
         let Some(bytes) = self.hold_bytes(bytes) else { return Ok(()) };
         self.grow(bytes.len() as u64).await?;
-        self.buffer(bytes).await
+        self.buffer(bytes.into()).await
+    }
+
+    async fn write_piece(&mut self, piece: Piece) -> Result<()> {
+        if self.append.is_some() {
+            return self.write(piece.verified()?).await;
+        }
+        self.grow(piece.unverified().len() as u64).await?;
+        self.buffer(piece).await
     }
 
     async fn rewrite(&mut self, offset: u64, bytes: Bytes, changed: &[Range<u64>]) -> Result<()> {
@@ -330,7 +341,7 @@ impl Staged for StagedObject {
         self.upload_id().await.map(drop)
     }
 
-    async fn put_part(&self, upload: &StagedRecord, number: u32, content: Vec<Bytes>) -> Result<String> {
+    async fn put_part(&self, upload: &StagedRecord, number: u32, content: Vec<Piece>) -> Result<String> {
         self.pass_part(upload, number, content).await
     }
 
@@ -410,7 +421,8 @@ impl Staged for StagedObject {
         let published = match (self.publish_copy(&record, condition).await.transpose(), &record.body) {
             (Some(copied), _) => copied,
             (None, StagedBody::Small { publish_by_ms }) => {
-                self.inner.put_small(&record, &self.new, self.buffered.clone(), condition, *publish_by_ms).await
+                let content = Piece::verify_all(&self.buffered)?;
+                self.inner.put_small(&record, &self.new, content, condition, *publish_by_ms).await
             }
             (None, StagedBody::Append { publish_by_ms, .. }) => {
                 self.publish_append(&record, *publish_by_ms, condition).await

@@ -6,12 +6,10 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::{AlreadyPublished, Refused, StagedObject, upload_body};
 use crate::object::properties::NewObject;
 use crate::object::protocol::{Rules, UploadFencing};
-use citius_understore::{Condition, Error, Part, Result, StagedBody, StagedRecord, ordered_parts};
+use citius_understore::{Condition, Error, Part, Piece, Result, StagedBody, StagedRecord, ordered_parts};
 
 /// Whether the rules of a store allow an object of such parts. An upload that cannot be aborted must not outlive a write.
 pub(in crate::object) fn can_join(rules: &Rules, lengths: &[u64]) -> bool {
@@ -24,7 +22,7 @@ pub(in crate::object) fn can_join(rules: &Rules, lengths: &[u64]) -> bool {
 
 impl StagedObject {
     /// See [`citius_understore::Staged::put_part`].
-    pub(super) async fn pass_part(&self, upload: &StagedRecord, number: u32, content: Vec<Bytes>) -> Result<String> {
+    pub(super) async fn pass_part(&self, upload: &StagedRecord, number: u32, content: Vec<Piece>) -> Result<String> {
         let target = self.upload_target(self.id_of(upload)?);
         self.inner.send_part(&target, number, content).await.map(|part| part.tag)
     }

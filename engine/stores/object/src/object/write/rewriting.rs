@@ -34,7 +34,7 @@ impl StagedObject {
             if part.start < offset || part.end > end {
                 return Err(refusal());
             }
-            let content = vec![bytes.slice((part.start - offset) as usize..(part.end - offset) as usize)];
+            let content = vec![bytes.slice((part.start - offset) as usize..(part.end - offset) as usize).into()];
             if number == self.next_number {
                 if part.end - part.start != self.buffered_bytes {
                     return Err(refusal());

@@ -23,7 +23,7 @@ use tokio::{sync::oneshot, task::JoinError};
 
 use super::{StagedObject, retry_while_unavailable};
 use crate::object::{DigestKind, Inner, parts::PartSizes, properties::NewObject, protocol::Object};
-use citius_understore::{Direction, Error, PARTS_MAX, Part, Result, SHARE_BYTES_MIN, StagedBody, StagedRecord};
+use citius_understore::{Direction, Error, PARTS_MAX, Part, Piece, Result, SHARE_BYTES_MIN, StagedBody, StagedRecord};
 
 /// An upload that is being filled.
 pub(in crate::object) struct UploadTarget {
@@ -53,14 +53,16 @@ impl Sent {
 impl StagedObject {
     /// Adds bytes to the buffer, and sends each full part. The first one waits for more bytes, because it may be all of
     /// a small file. The bytes are split at the exact part size, without being copied.
-    pub(super) async fn buffer(&mut self, mut bytes: Bytes) -> Result<()> {
+    pub(super) async fn buffer(&mut self, piece: Piece) -> Result<()> {
+        let mut rest = 0..piece.unverified().len();
         loop {
-            let room = self.part_sizes.part_bytes(self.next_number) - self.buffered_bytes;
-            let taken = bytes.split_to(bytes.len().min(room as usize));
-            let is_full = taken.len() as u64 == room;
-            self.buffered_bytes += taken.len() as u64;
-            self.buffered.extend((!taken.is_empty()).then_some(taken));
-            if !is_full || bytes.is_empty() && self.upload_id.is_none() {
+            let room = (self.part_sizes.part_bytes(self.next_number) - self.buffered_bytes) as usize;
+            let count = rest.len().min(room);
+            if count > 0 {
+                self.buffered.push(piece.slice(rest.start..rest.start + count)?);
+                (self.buffered_bytes, rest.start) = (self.buffered_bytes + count as u64, rest.start + count);
+            }
+            if count < room || rest.is_empty() && self.upload_id.is_none() {
                 return Ok(());
             }
             self.send_part().await?;
@@ -151,7 +153,7 @@ impl Inner {
         self: Arc<Self>,
         upload: UploadTarget,
         number: u32,
-        content: Vec<Bytes>,
+        content: Vec<Piece>,
     ) -> Result<Sent> {
         let (won, winner) = oneshot::channel();
         let mut sending = Box::pin(async move {
@@ -171,7 +173,7 @@ impl Inner {
     }
 
     /// Sends a part, and waits for its final tag.
-    pub(super) async fn send_part(&self, upload: &UploadTarget, number: u32, content: Vec<Bytes>) -> Result<Part> {
+    pub(super) async fn send_part(&self, upload: &UploadTarget, number: u32, content: Vec<Piece>) -> Result<Part> {
         self.send_hedged(upload, number, content, drop).await.map(|(part, _)| part)
     }
 
@@ -180,18 +182,18 @@ impl Inner {
         &self,
         upload: &UploadTarget,
         number: u32,
-        content: Vec<Bytes>,
+        content: Vec<Piece>,
         on_unsettled: impl FnOnce(Part),
     ) -> Result<(Part, u32)> {
         let UploadTarget { key, upload_id, new } = upload;
-        let len = content.iter().map(|bytes| bytes.len() as u64).sum();
+        let len = content.iter().map(|piece| piece.unverified().len() as u64).sum();
         self.traffic.pace_write(len).await;
         let attempts = AtomicU32::new(0);
         let counted = |part| (part, attempts.load(Relaxed));
         let put = || async {
             let put = || {
                 attempts.fetch_add(1, Relaxed);
-                self.protocol.put_part(key, upload_id, number, content.clone(), new)
+                self.protocol.put_pieces(key, upload_id, number, &content, new)
             };
             retry_while_unavailable(put).await.inspect(|_| self.traffic.count_written(len))
         };
@@ -208,8 +210,9 @@ impl Inner {
             (Err(_), other) => (other.await?, None),
         };
         hedge.record_answer();
+        let bytes = Piece::verify_all(&content)?;
         if part.tag.is_empty()
-            || part.tag.trim_matches('"').eq_ignore_ascii_case(&DigestKind::Md5.of(&content).await.to_hex())
+            || part.tag.trim_matches('"').eq_ignore_ascii_case(&DigestKind::Md5.of(&bytes).await.to_hex())
         {
             return Ok(counted(part));
         }
@@ -245,7 +248,7 @@ impl Inner {
             start = range.end;
             parts.push(async move {
                 let content = retry_while_unavailable(|| self.read_piece(from, object, &range)).await?;
-                self.send_part(upload, number, vec![content.into()]).await
+                self.send_part(upload, number, vec![Bytes::from(content).into()]).await
             });
         }
         let at_once = SHARE_BYTES_MIN.div_ceil(sizes.part_bytes(number.max(1)));
