@@ -5,20 +5,18 @@
 //! only the shares of its own transfers. Beyond that block, a request must fit into:
 //! - the budget, beside those of all transfers;
 //! - an equal share of the budget, and of the requests that its store allows now;
-//! - for an upload, its [`UploadWindow`]. That of a reader is kept by its client.
+//! - for an upload, its [`Window`], because a part that shares a slow link with too many others runs into its time limit.
+//!   That of a reader is kept by its client.
 //!
 //! Reads that a program waits for do not ask the budget. [`Ledger`] decides, without clock or lock.
 
-use std::{collections::HashMap, pin::pin, sync::Arc};
+use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
-use citius_wire::{ClientId, units::BLOCK_BYTES_DEFAULT};
+use citius_wire::{ClientId, Window, units::BLOCK_BYTES_DEFAULT};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{
-    BufferMemory, BufferRoom, FileId, Traffic,
-    upload_window::{Departure, UploadWindow},
-};
+use crate::{BufferMemory, BufferRoom, FileId, Traffic};
 
 /// The bytes that any transfer may have in flight. A writer's memory is taken in whole blocks anyway.
 pub const SHARE_BYTES_MIN: u64 = BLOCK_BYTES_DEFAULT as u64;
@@ -96,7 +94,8 @@ impl Budget {
 
     /// Starts the upload of a file.
     pub fn upload(&self, file: FileId) -> UploadShare {
-        UploadShare(Arc::new(Upload { budget: self.clone(), file, began: Instant::now(), window: Mutex::default() }))
+        let window = Mutex::new((Window::EAGER, 0));
+        UploadShare(Arc::new(Upload { budget: self.clone(), file, began: Instant::now(), window }))
     }
 
     /// Waits until a reader may fetch `bytes` ahead. `shared_bytes` is from [`Budget::bytes_of_store`].
@@ -162,12 +161,17 @@ struct Upload {
     budget: Budget,
     file: FileId,
     began: Instant,
-    window: Mutex<UploadWindow>,
+    /// The window, and how often it was closed. Only parts that are sent after that open it again.
+    window: Mutex<(Window, u64)>,
 }
 
 /// A part's bytes in flight, until this is dropped.
 #[derive(Debug)]
-pub struct PartInFlight(Reservation, Departure);
+pub struct PartInFlight {
+    reservation: Reservation,
+    sent_at: Duration,
+    closings: u64,
+}
 
 impl UploadShare {
     /// Takes room for `bytes` that are about to be copied for this upload. If the memory has none, the window closes, so
@@ -175,7 +179,8 @@ impl UploadShare {
     pub fn room_for_buffer(&self, bytes: u64) -> BufferRoom {
         let room = BufferRoom::take(self.0.budget.0.memory.clone(), bytes);
         if !room.fits() {
-            self.0.window.lock().close();
+            let (window, closings) = &mut *self.0.window.lock();
+            (*window, *closings) = (Window::EAGER, *closings + 1);
         }
         room
     }
@@ -183,21 +188,22 @@ impl UploadShare {
     /// Waits until a part of `bytes` may be sent to the store of `traffic`.
     pub async fn reserve(&self, bytes: u64, traffic: &Traffic) -> PartInFlight {
         let Upload { budget, file, began, window } = &*self.0;
-        window.lock().inherit(|| traffic.take_upload_window());
-        let limits =
-            || Limits { shared_bytes: Budget::bytes_of_store(traffic, bytes), own_bytes: window.lock().bytes() };
+        let limits = || Limits {
+            shared_bytes: Budget::bytes_of_store(traffic, bytes),
+            own_bytes: window.lock().0.growth_bytes(),
+        };
         let reservation = budget.reserve((*file, None), bytes, limits).await;
-        PartInFlight(reservation, window.lock().depart(began.elapsed()))
+        PartInFlight { reservation, sent_at: began.elapsed(), closings: window.lock().1 }
     }
 
     /// Ends the flight of a part that the store has taken.
-    pub fn deliver(&self, PartInFlight(reservation, departure): PartInFlight) {
-        self.0.window.lock().deliver(departure, reservation.bytes, self.0.began.elapsed());
-    }
-
-    /// Leaves the window to the next upload to the store of `traffic`. All parts must have passed the link.
-    pub fn leave_window(&self, traffic: &Traffic) {
-        traffic.leave_upload_window(self.0.window.lock().bytes());
+    pub fn deliver(&self, PartInFlight { reservation, sent_at, closings }: PartInFlight) {
+        let (window, closings_now) = &mut *self.0.window.lock();
+        if closings == *closings_now {
+            // A pause of the writer must not make the link look slow.
+            window.record(0, sent_at);
+            window.record(reservation.bytes, self.0.began.elapsed());
+        }
     }
 }
 
@@ -235,16 +241,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_upload_begins_with_the_window_that_another_has_just_left() {
-        let (budget, traffic) = (Budget::new(4096 * MIB, None), Traffic::default());
-        let first_round = || take_parts(&budget.upload(FileId([2; 16])), &traffic).len();
-        let share = budget.upload(FileId([1; 16]));
-        take_parts(&share, &traffic).into_iter().for_each(|part| share.deliver(part));
-        share.leave_window(&traffic);
-        assert_eq!([first_round(), first_round()], [128, 8]);
-        share.leave_window(&traffic);
-        tokio::time::sleep(2 * crate::upload_window::TIME_MAX).await;
-        assert_eq!(first_round(), 8);
+    async fn an_upload_opens_in_one_round_unless_its_link_is_slow() {
+        for (pause, round, parts) in [(0, 1, 128), (600, 1, 128), (0, 5, 32), (600, 60, 8)] {
+            let (share, traffic) = (Budget::new(4096 * MIB, None).upload(FileId([1; 16])), Traffic::default());
+            tokio::time::sleep(Duration::from_secs(pause)).await;
+            let first = take_parts(&share, &traffic);
+            tokio::time::sleep(Duration::from_secs(round)).await;
+            first.into_iter().for_each(|part| share.deliver(part));
+            assert_eq!(take_parts(&share, &traffic).len(), parts, "a pause of {pause} s, a round of {round} s");
+        }
     }
 
     /// Has room for 100 bytes.

@@ -25,7 +25,7 @@
 //! | `read_only.rs` | wraps a store and refuses changes |
 //! | `bridge.rs` | [`Bridge`]: fetches for threads that must not block |
 //! | `budget.rs` | [`Budget`]: the bytes that a worker's transfers have in flight |
-//! | `upload_window.rs`, `buffers.rs` | the limits of an upload within that: the speed of its link, and the worker's memory |
+//! | `buffers.rs` | counts the buffers of uploads as a part of the worker's memory |
 //! | `piece.rs` | [`Piece`]: bytes of a write, with the checksums that they got on arrival |
 //! | `name_order.rs` | converts key order to name order in bounded memory |
 //! | `traffic/` | [`Traffic`]: concurrency limit, retries, circuit breaker, bandwidth limit and counters of a mount |
@@ -60,7 +60,6 @@ mod spelling;
 mod staged;
 mod store;
 mod traffic;
-mod upload_window;
 
 pub use account::{act_for, current_user};
 pub use bridge::{Bridge, FetchJob, QUEUED_MAX, Rejected};

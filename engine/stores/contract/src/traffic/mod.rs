@@ -66,10 +66,7 @@ pub use self::{
     retry::{Idempotency, retry_while_contended},
     settings::{Hedging, TrafficSettings},
 };
-use crate::{
-    fence::{UnansweredRequest, quiet_at, report_progress},
-    upload_window,
-};
+use crate::fence::{UnansweredRequest, quiet_at, report_progress};
 
 /// The slowest upload speed that timeouts allow for. The time to send a request's body at this speed is added to its
 /// timeout. The speed is low because concurrent requests share the bandwidth.
@@ -94,8 +91,6 @@ struct Shared {
     hedger: Mutex<Hedger>,
     /// By [`Direction`].
     large_hedgers: [Mutex<LargeHedger>; 2],
-    /// The window with which an upload has ended, and when.
-    left_window: Mutex<Option<(u64, Instant)>>,
     jitter: Jitter,
     reads: RateLimit,
     writes: RateLimit,
@@ -203,7 +198,6 @@ impl Traffic {
             budget: Mutex::new(RetryBudget::new(now)),
             hedger: Mutex::default(),
             large_hedgers: Default::default(),
-            left_window: Mutex::default(),
             jitter: Jitter::new(),
             reads: RateLimit::new(settings.read_bytes_per_second, now),
             writes: RateLimit::new(settings.write_bytes_per_second, now),
@@ -211,16 +205,6 @@ impl Traffic {
             settings,
             counters,
         }))
-    }
-
-    pub(crate) fn leave_upload_window(&self, bytes: u64) {
-        *self.0.left_window.lock() = Some((bytes, now()));
-    }
-
-    /// Only one upload gets the window, because it fills the link. It expires, because a link may change.
-    pub(crate) fn take_upload_window(&self) -> u64 {
-        let left = self.0.left_window.lock().take();
-        left.filter(|(_, at)| now() - *at <= upload_window::TIME_MAX).map_or(0, |(bytes, _)| bytes)
     }
 
     /// The settings of the mount.

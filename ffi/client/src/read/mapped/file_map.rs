@@ -84,9 +84,9 @@ impl FileState {
         let reservation = Arc::new(reservation);
         let uncached_bytes = AtomicU64::new(0);
         let began = client.config.runtime.now();
-        let (mut placing, mut window) = (FuturesUnordered::new(), Window::default());
+        let (mut placing, mut window) = (FuturesUnordered::new(), Window::EAGER);
         for index in 0..version.block_count() {
-            while placing.len() as u64 >= FIRST_BLOCKS + window.full_growth_bytes() / u64::from(BLOCK_BYTES_DEFAULT) {
+            while placing.len() as u64 >= FIRST_BLOCKS + window.growth_bytes() / u64::from(BLOCK_BYTES_DEFAULT) {
                 placing.try_next().await?;
                 window.record(version.info.block_bytes.into(), client.config.runtime.elapsed(began));
             }

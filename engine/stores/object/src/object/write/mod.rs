@@ -264,9 +264,6 @@ impl StagedObject {
         let upload_id = self.upload_id().await?;
         self.collect_parts().await?;
         self.check_sources().await?;
-        if self.sources.is_empty() {
-            self.share.leave_window(&self.inner.traffic);
-        }
         let parts = ordered_parts(&self.path, std::mem::take(&mut self.parts))?;
         let sent: u64 = parts.iter().map(|part| part.len).sum();
         if sent != self.len {
