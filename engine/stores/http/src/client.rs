@@ -24,18 +24,17 @@ use reqwest::{
     redirect::Policy,
 };
 
-use tower::util::MapResponseLayer;
-
-use super::{chain, reset::reset_on_close, text::is_true};
+use super::{chain, text::is_true};
 
 /// The name that servers see.
 const USER_AGENT: &str = concat!("citius/", env!("CARGO_PKG_VERSION"));
 
 /// Returns a builder for an HTTP client that uses this process's TLS cryptography provider, and that closes its
-/// connections with a TCP reset.
+/// connections with a TCP reset. The kernel would otherwise go on sending a request that was given up, also after its
+/// process has died.
 pub fn client_builder() -> reqwest::ClientBuilder {
     citius_rpc::install_crypto_provider();
-    Client::builder().connector_layer(MapResponseLayer::new(reset_on_close))
+    Client::builder().tcp_linger(Duration::ZERO)
 }
 
 /// Creates a client that also trusts the given authorities. Data that the server has not accepted after
@@ -181,5 +180,37 @@ impl Resolve for RandomAddressFirst {
             addresses.rotate_left(first);
             Ok(Box::new(addresses.into_iter()) as Addrs)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{io::AsyncReadExt, net::TcpListener};
+
+    /// Regression test: an upload that was abandoned during a network partition arrived 42 s later, and overwrote newer
+    /// content.
+    #[tokio::test]
+    async fn the_connection_of_a_dropped_request_is_reset() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = crate::client_builder().no_proxy().build().unwrap();
+        let put = client.put(format!("http://{}/key", listener.local_addr().unwrap())).body(vec![0; 64 << 20]).send();
+        let first_byte = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream
+        };
+        let mut stream = tokio::select! {
+            answer = put => panic!("nobody has answered: {answer:?}"),
+            stream = first_byte => stream,
+        };
+        let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+        // Wait for `peer_addr` to fail, which proves a reset. After an orderly close it would keep succeeding.
+        for _ in 0..6000 {
+            if stream.peer_addr().is_err() {
+                return;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        panic!("the connection was not reset");
     }
 }

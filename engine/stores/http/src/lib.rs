@@ -13,7 +13,6 @@
 //! | file | contents |
 //! |---|---|
 //! | `client.rs` | makes the connections, also for `object_store` |
-//! | `reset.rs` | makes connections end with a reset |
 //! | `traffic_client.rs` | [`TrafficClient`]: applies the limits and retries of a mount |
 //! | `response.rs` | [`BufferedResponse`], [`StreamedResponse`] |
 //! | `credential_cache.rs` | [`CredentialCache`]: renews credentials before they expire |
@@ -24,7 +23,6 @@
 mod client;
 mod credential_cache;
 mod credentials;
-mod reset;
 mod response;
 #[cfg(test)]
 mod tests;
