@@ -1,13 +1,12 @@
 //! Decides when a large request is sent a second time: a part that takes long, or a read whose bytes stop coming.
 //!
-//! One slow response in a hundred holds up a transfer that needs all of them. A request counts as slow after twice the
-//! time that most of its kind take. The second requests of a mount have at most a twentieth of its bytes, whatever the
+//! One slow response in a hundred holds up a transfer that needs all of them. A request counts as slow after one and a half
+//! times what nine in ten of its kind take. The second requests of a mount have at most a twentieth of its bytes, whatever the
 //! latencies are. The adapter sends them, because only it knows which may be repeated. A request that publishes never
 //! is. [`LargeHedger`] has no clock.
 
-use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{collections::VecDeque, future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use citius_wire::Latency;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -20,15 +19,15 @@ const BYTES_PER_HEDGED_BYTE: u64 = 20;
 /// The most bytes that can be saved up for second requests.
 const SAVED_BYTES_MAX: u64 = 256 << 20;
 /// The share of requests whose latency counts as usual.
-const USUAL_PERCENT: u64 = 75;
+const USUAL_PERCENT: usize = 90;
 /// Shorter waits are as often this machine's fault as the store's.
 const DELAY_MIN: Duration = Duration::from_millis(100);
 /// The latencies of parts are compared for each of these many bytes.
 const PART_UNIT_BYTES: u64 = 8 << 20;
 /// Latencies that must be known before the first second request.
-const SAMPLES_MIN: u64 = 16;
-/// With this many latencies their counts are halved, so that they follow a growing window.
-const SAMPLES_MAX: u64 = 256;
+const SAMPLES_MIN: usize = 16;
+/// Older latencies are forgotten, so that the delay follows a growing window.
+const SAMPLES_MAX: usize = 128;
 
 /// The kind of a large request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,22 +41,21 @@ pub enum Direction {
 /// The latencies and the saved bytes of one direction.
 #[derive(Debug, Default)]
 pub(super) struct LargeHedger {
-    latencies: Latency,
+    latencies: VecDeque<Duration>,
     saved_bytes: u64,
 }
 
 impl LargeHedger {
     fn record(&mut self, bytes: u64, latency: Duration) {
         self.saved_bytes = (self.saved_bytes + bytes / BYTES_PER_HEDGED_BYTE).min(SAVED_BYTES_MAX);
-        self.latencies.record(latency);
-        if self.latencies.count() >= SAMPLES_MAX {
-            self.latencies.buckets.iter_mut().for_each(|count| *count /= 2);
-        }
+        self.latencies.truncate(SAMPLES_MAX - 1);
+        self.latencies.push_front(latency);
     }
 
     fn delay(&self) -> Option<Duration> {
-        let usual_us = self.latencies.percentile_us(USUAL_PERCENT).filter(|_| self.latencies.count() >= SAMPLES_MIN)?;
-        Some(Duration::from_micros(2 * usual_us).max(DELAY_MIN))
+        let mut latencies = Vec::from(self.latencies.clone());
+        let usual = (latencies.len() >= SAMPLES_MIN).then(|| latencies.len() * USUAL_PERCENT / 100)?;
+        Some((*latencies.select_nth_unstable(usual).1 * 3 / 2).max(DELAY_MIN))
     }
 
     fn withdraw(&mut self, bytes: u64) -> bool {
@@ -122,6 +120,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn the_delay_follows_the_recent_latencies_but_for_the_slowest() {
+        let mut hedger = LargeHedger::default();
+        for usual_ms in [1100, 600, 130] {
+            let latency = |number| Duration::from_millis(if number % 20 == 0 { 9000 } else { usual_ms });
+            (0..SAMPLES_MAX).for_each(|number| hedger.record(BYTES_MIN, latency(number)));
+            assert_eq!(hedger.delay(), Some(Duration::from_millis(usual_ms * 3 / 2)));
+        }
+    }
 
     proptest! {
         #[test]
