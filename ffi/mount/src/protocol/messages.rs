@@ -24,9 +24,8 @@ pub(crate) const VERSION: [u32; 2] = [7, 45];
 /// The most bytes in one FUSE read or write.
 pub(crate) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
 const REQUEST_BYTES_MAX: usize = TRANSFER_BYTES_MAX as usize + 4096;
-/// Shorter requests leave the spare buffers to those whose copy would cost more.
+/// Shorter requests leave the spare buffer to those whose copy would cost more.
 const COPIED_BYTES_MAX: usize = 64 << 10;
-const SPARE_BUFFERS_MAX: usize = 64;
 /// `st_blksize`, which programs take for the size of their buffers.
 const BLOCK_BYTES: u32 = 128 << 10;
 const REQUEST_HEADER_BYTES: usize = 40;
@@ -81,38 +80,26 @@ pub(super) enum Body {
     Lent(Arc<MmapMut>, usize),
 }
 
-/// The buffers into which requests are read. A large write keeps its buffer, and the next request gets a free one.
+/// The two buffers into which requests are read. A large write keeps its buffer if the other one is free.
 pub(crate) struct Buffers {
     next: Arc<MmapMut>,
-    /// The most recently used last, because it may still be in the processor's cache.
-    spares: Vec<Arc<MmapMut>>,
+    spare: Arc<MmapMut>,
 }
 
 impl Buffers {
     pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self { next: Self::map()?, spares: Vec::new() })
-    }
-
-    /// Pre-faults the buffer. If the process were killed during a page fault in it, the request being copied would fail
-    /// with EIO instead of going to the next server.
-    fn map() -> io::Result<Arc<MmapMut>> {
-        MmapOptions::new().len(REQUEST_BYTES_MAX).populate().map_anon().map(Arc::new)
-    }
-
-    fn take_spare(&mut self) -> Option<Arc<MmapMut>> {
-        match self.spares.iter_mut().rposition(|spare| Arc::get_mut(spare).is_some()) {
-            Some(index) => Some(self.spares.remove(index)),
-            None => (self.spares.len() < SPARE_BUFFERS_MAX).then(Self::map)?.ok(),
-        }
+        // Pre-fault them. If the process were killed during a page fault in one, the request being copied would fail
+        // with EIO instead of going to the next server.
+        let map = || MmapOptions::new().len(REQUEST_BYTES_MAX).populate().map_anon().map(Arc::new);
+        Ok(Self { next: map()?, spare: map()? })
     }
 
     fn take_body(&mut self, length: usize) -> Body {
-        let Some(spare) = (length > COPIED_BYTES_MAX).then(|| self.take_spare()).flatten() else {
+        if length <= COPIED_BYTES_MAX || Arc::get_mut(&mut self.spare).is_none() {
             return Body::Copied(self.next[REQUEST_HEADER_BYTES..length].to_vec());
-        };
-        let lent = core::mem::replace(&mut self.next, spare);
-        self.spares.push(Arc::clone(&lent));
-        Body::Lent(lent, length)
+        }
+        core::mem::swap(&mut self.next, &mut self.spare);
+        Body::Lent(Arc::clone(&self.spare), length)
     }
 }
 
@@ -275,7 +262,7 @@ impl Device {
 
     /// The next request, if one is waiting. Fails with `ENODEV` after the unmount.
     pub(crate) fn receive(&self, buffers: &mut Buffers) -> io::Result<Option<Request>> {
-        let buffer = Arc::get_mut(&mut buffers.next).expect("only spare buffers are lent");
+        let buffer = Arc::get_mut(&mut buffers.next).expect("only the spare buffer is lent");
         let length = loop {
             match (&self.0).read(buffer) {
                 Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::INTR | Errno::NOENT)) => {}
@@ -370,13 +357,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_request_keeps_its_buffer_unless_others_have_all_spares() -> io::Result<()> {
+    fn a_large_request_keeps_its_buffer_unless_another_one_has_the_spare() -> io::Result<()> {
         let mut buffers = Buffers::new()?;
         assert!(matches!(buffers.take_body(COPIED_BYTES_MAX), Body::Copied(_)));
-        let mut bodies = Vec::from_iter((0..SPARE_BUFFERS_MAX).map(|_| buffers.take_body(REQUEST_BYTES_MAX)));
-        assert!(bodies.iter().all(|body| matches!(body, Body::Lent(buffer, _) if !Arc::ptr_eq(buffer, &buffers.next))));
+        let first = buffers.take_body(REQUEST_BYTES_MAX);
+        assert!(matches!(&first, Body::Lent(buffer, _) if !Arc::ptr_eq(buffer, &buffers.next)));
         assert!(matches!(buffers.take_body(REQUEST_BYTES_MAX), Body::Copied(_)));
-        bodies.swap_remove(3);
+        drop(first);
         assert!(matches!(buffers.take_body(REQUEST_BYTES_MAX), Body::Lent(..)));
         Ok(())
     }
