@@ -405,8 +405,8 @@ impl WrittenFile<'_> {
         Ok(())
     }
 
-    /// The sections that are left to stage of a block. `stage_parts`, or a range from an earlier block, may have covered
-    /// its beginning.
+    /// The sections that are left to stage of a block. `stage_parts`, or a range from an earlier block, may have
+    /// covered its beginning.
     fn sections<'a>(&self, block: Range<u64>, copied: &'a [CopiedRange]) -> Result<Vec<Section<'a>>, Failure> {
         let invalid = |text| Err(Failure::invalid(format!("{}: {text}", self.claims.path)));
         if self.length < block.start {

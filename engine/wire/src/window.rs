@@ -1,9 +1,9 @@
 //! How far the window of a transfer grows: the bytes that it may have in flight.
 //!
-//! A window grows by a multiple, its *gain*, of the bytes that were delivered in the last three round trips. With a gain
-//! of two it triples with each round trip until the link is full, and then holds what the link delivers in six. The round
-//! trip is the longest wait for a delivery, so the window opens in as many rounds on a distant link as on a near one. On a
-//! slow link it holds at most 20 seconds, so that no request runs into its time limit.
+//! A window grows by a multiple, its *gain*, of the bytes that were delivered in the last three round trips. With a
+//! gain of two it triples with each round trip until the link is full, and then holds what the link delivers in six.
+//! The round trip is the longest wait for a delivery, so the window opens in as many rounds on a distant link as on a
+//! near one. On a slow link it holds at most 20 seconds, so that no request runs into its time limit.
 
 use std::time::Duration;
 

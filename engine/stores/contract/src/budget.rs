@@ -5,8 +5,8 @@
 //! only the shares of its own transfers. Beyond that block, a request must fit into:
 //! - the budget, beside those of all transfers;
 //! - an equal share of the budget, and of the requests that its store allows now;
-//! - for an upload, its [`Window`], because a part that shares a slow link with too many others runs into its time limit.
-//!   That of a reader is kept by its client.
+//! - for an upload, its [`Window`], because a part that shares a slow link with too many others runs into its time
+//!   limit. That of a reader is kept by its client.
 //!
 //! Reads that a program waits for do not ask the budget. [`Ledger`] decides, without clock or lock.
 

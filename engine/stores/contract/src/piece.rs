@@ -106,7 +106,8 @@ mod tests {
         ) {
             let mut bytes = right.clone();
             damaged.iter().for_each(|at| *at.get_mut(&mut bytes) ^= 1);
-            let piece = Piece::of_sectors(bytes.into(), Vec::from_iter(right.chunks(SECTOR_BYTES).map(crc32fast::hash)));
+            let crcs = Vec::from_iter(right.chunks(SECTOR_BYTES).map(crc32fast::hash));
+            let piece = Piece::of_sectors(bytes.into(), crcs);
             let cut = cut.index(right.len()) / unit * unit;
             match (piece.slice(0..cut), piece.slice(cut..right.len())) {
                 (Ok(head), Ok(tail)) => {

@@ -1,9 +1,9 @@
 //! Decides when a large request is sent a second time: a part that takes long, or a read whose bytes stop coming.
 //!
-//! One slow response in a hundred holds up a transfer that needs all of them. A request counts as slow after one and a half
-//! times what nine in ten of its kind take. The second requests of a mount have at most a twentieth of its bytes, whatever the
-//! latencies are. The adapter sends them, because only it knows which may be repeated. A request that publishes never
-//! is. [`LargeHedger`] has no clock.
+//! One slow response in a hundred holds up a transfer that needs all of them. A request counts as slow after one and a
+//! half times what nine in ten of its kind take. The second requests of a mount have at most a twentieth of its bytes,
+//! whatever the latencies are. The adapter sends them, because only it knows which may be repeated. A request that
+//! publishes never is. [`LargeHedger`] has no clock.
 
 use std::{collections::VecDeque, future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 

@@ -2,8 +2,8 @@
 //!
 //! SHA-256 costs as much as all other work on an uploaded byte. Over HTTPS, TLS already keeps others from changing the
 //! content, so a CRC that the store checks is enough against damage. The SHA-256 is dropped once the store has shown
-//! that it does, by returning the CRC of a part. So is the comparison with the checksums of the sectors, from which that
-//! CRC is combined.
+//! that it does, by returning the CRC of a part. So is the comparison with the checksums of the sectors, from which
+//! that CRC is combined.
 //!
 //! A store other than Amazon's is probed first, with an upload of one byte, once for each mount. It must refuse a wrong
 //! CRC. It must also complete that upload, because it could take such parts, and then refuse them when they can no longer
