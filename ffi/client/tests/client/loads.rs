@@ -1,7 +1,7 @@
 //! Loading many files at once: each file is reported exactly once, whatever happens to it or to others.
 
 use crate::server::{InjectedFault, Server};
-use crate::{BLOCK, config, connect};
+use crate::{BLOCK, config, connect, wait_until};
 use citius_client::{Client, Config, Error, Local, Status};
 use citius_wire::units::block_count;
 use citius_wire::{Failure, Kind};
@@ -157,9 +157,7 @@ fn does_not_wait_for_a_worker_that_left_the_ring() {
     let client = connect(&server, Config { transfer_timeout: Duration::from_secs(30), ..config(Local::Never) });
     let results = std::thread::scope(|scope| {
         let results = scope.spawn(|| load(&client, 16, &paths));
-        while server.state.warmed.lock().unwrap().is_empty() {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_until("a file is loaded", || !server.state.warmed.lock().unwrap().is_empty());
         // It is not known which of the two workers is frozen, so the next ring is empty. The one after has both again.
         server.set_ring(2, &[]);
         std::thread::sleep(Duration::from_secs(7));

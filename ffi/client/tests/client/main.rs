@@ -18,7 +18,7 @@ mod writes;
 
 use citius_client::{Client, Config, Endpoint, Local};
 use server::{Server, TOKEN};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// One page, which is the smallest block size, so that small files have many blocks.
 pub(crate) const BLOCK: u32 = 2 << 20;
@@ -30,6 +30,14 @@ pub(crate) fn config(local: Local) -> Config {
 
 pub(crate) fn connect(server: &Server, config: Config) -> Client {
     Client::connect(Endpoint::new(server.master.clone(), TOKEN), config).unwrap()
+}
+
+pub(crate) fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out until {what}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
 }
 
 /// Bytes that differ between blocks and between sectors.

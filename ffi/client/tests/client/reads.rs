@@ -1,7 +1,7 @@
 //! Reads over TCP, and how the client handles failing servers.
 
 use crate::server::{InjectedFault, Server};
-use crate::{BLOCK, config, connect, pattern};
+use crate::{BLOCK, config, connect, pattern, wait_until};
 use citius_client::{Client, Config, Local, Status};
 use citius_wire::{Epoch, Failure, Kind, Persistence};
 use proptest::prelude::*;
@@ -384,14 +384,9 @@ fn closing_a_file_cancels_its_read_ahead() {
     for offset in (0..8).map(|piece| piece << 16) {
         file.read_at(&mut vec![0; 1 << 16], offset).unwrap();
     }
-    let comes_true = |condition: &dyn Fn() -> bool| {
-        (0..1000).any(|_| {
-            std::thread::sleep(Duration::from_millis(10));
-            condition()
-        })
-    };
     let closed = || server.state.closed_connections.load(std::sync::atomic::Ordering::Relaxed);
-    assert!(comes_true(&|| server.requests(Kind::ReadAhead) > 0) && closed() == 0);
+    wait_until("it reads ahead", || server.requests(Kind::ReadAhead) > 0);
+    assert_eq!(closed(), 0);
     drop(file);
-    assert!(comes_true(&|| closed() > 0));
+    wait_until("the connection is closed", || closed() > 0);
 }
