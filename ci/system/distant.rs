@@ -7,6 +7,7 @@ use citius_understore::ATTRIBUTES_TREE;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 const DISTANCE: Duration = Duration::from_millis(20);
@@ -342,6 +343,50 @@ fn files_that_are_only_opened_ahead_save_no_request() {
     (0..30).for_each(|at| read(&client, at * 123 % 600));
     let saved = bucket.total("saved_requests");
     assert!(client.stats().opens_ahead > 200 && saved < 100, "{saved} saved, {:?}", client.stats());
+}
+
+#[test]
+fn commands_that_manage_the_cache_save_no_request_for_each_file() {
+    let bucket = Distant::new("far-freed", (100, 1000), &[HOUR]);
+    for command in ["load", "load", "free", "free"] {
+        bucket.local.run(&[command, "/data/d"]);
+    }
+    let saved = bucket.total("saved_requests");
+    assert!(saved < 50, "{saved} saved");
+}
+
+/// The store holds back the requests of a load until the read has returned.
+#[test]
+fn a_read_goes_ahead_of_the_requests_of_a_load() {
+    let prefix = Prefix::new("far-ahead");
+    prefix.put_all((0..40).map(|number| (format!("d/held-{number}"), noise(1000, number))));
+    prefix.put("wanted", noise(1000, 40));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let store = prefix.endpoint().replace("http://", "");
+    let ((sender, held), gate) = (channel(), Arc::new(RwLock::new(())));
+    let gate_of_store = Arc::clone(&gate);
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let (store, sender, gate) =
+                (TcpStream::connect(&store).unwrap(), sender.clone(), Arc::clone(&gate_of_store));
+            relay(&store, &client, |_| {});
+            relay(&client, &store, move |line| {
+                if line.starts_with("GET ") && line.contains("/d/held-") && sender.send(()).is_ok() {
+                    drop(gate.read());
+                }
+            });
+        }
+    });
+    let local = Process::local(&[]);
+    prefix.mount_through(&endpoint, &local, "/data", &["--option=max_concurrency=4", "--option=request_timeout=10m"]);
+    std::thread::scope(|scope| {
+        let _closed = gate.write().unwrap();
+        scope.spawn(|| local.run(&["load", "/data/d"]));
+        (0..3).for_each(|_| held.recv_timeout(Duration::from_secs(60)).unwrap());
+        assert_eq!(local.client().read_file("/data/wanted").unwrap(), noise(1000, 40));
+        assert_eq!(held.try_iter().count(), 0);
+    });
 }
 
 #[test]

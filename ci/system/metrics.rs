@@ -100,7 +100,7 @@ fn mount_metrics_match_the_requests_of_the_server() {
     assert_eq!(cold.count("read_bytes"), A_BYTES as u64);
     assert!(cold.count("read_requests") >= 1 && cold.requests() == witness.requests(), "{}", cold.0);
     let seen = witness.requests();
-    assert!(local.run(&["cat", "/data/a"]) == a);
+    assert!(local.client().read_file("/data/a").unwrap() == a);
     let warm = Metrics::of(&local);
     assert_eq!(warm.count("read_bytes"), A_BYTES as u64, "the second read must come from memory");
     let sent = witness.requests() - seen;

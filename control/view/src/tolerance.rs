@@ -129,8 +129,8 @@ pub struct Tolerance {
     pub since: Since,
     /// How long an answer that is fetched now serves the sender's later requests.
     pub lifetime_ms: u64,
-    /// Whether no program has asked yet, so that a cached answer saves the store no request.
-    pub is_ahead: bool,
+    /// Whether a program has asked, which would have sent the store a request without the cache.
+    pub saves_request: bool,
     pub(crate) trusts_missing: bool,
     pub(crate) is_scan: bool,
     /// Whether the request has chosen `since`, and not the mount.
@@ -160,7 +160,7 @@ impl Tolerance {
             now_ms,
             since,
             lifetime_ms,
-            is_ahead: false,
+            saves_request: true,
             trusts_missing: true,
             is_scan: false,
             has_own_limit: false,
@@ -200,7 +200,7 @@ impl Tolerance {
             now_ms,
             since,
             lifetime_ms,
-            is_ahead: false,
+            saves_request: true,
             trusts_missing: freshness.trusts_missing,
             is_scan,
             has_own_limit,

@@ -1,7 +1,7 @@
 //! Limits the blocks that a worker loads at once. A fetch cannot be recalled, so loads begin only what arrives within a
 //! few round trips. The others wait here, where a cancelled one is simply dropped.
 
-use citius_understore::{Budget, FileId, Reservation};
+use citius_understore::{Budget, FileId, Reservation, Traffic};
 use citius_wire::{ClientId, FileKey, MountId, Window};
 use parking_lot::Mutex;
 use std::time::Instant;
@@ -21,16 +21,17 @@ impl Loads {
     }
 
     /// Waits until a block of `bytes` may be fetched. All loads of a client from one mount are one transfer of the budget,
-    /// however many files they have. `store_bytes` is from [`Budget::bytes_of_store`].
+    /// however many files they have.
     pub(crate) async fn admit(
         &self,
         (client, mount): (ClientId, MountId),
         bytes: u64,
-        store_bytes: impl Fn() -> u64,
+        traffic: Traffic,
     ) -> Reservation {
         self.record(0);
-        let shared_bytes = || store_bytes().min(FIRST_WINDOW_BYTES + self.window.lock().growth_bytes());
-        self.budget.read_ahead(FileId(FileKey::of_version(mount, "", &[]).0), Some(client), bytes, shared_bytes).await
+        let shared_bytes = || FIRST_WINDOW_BYTES + self.window.lock().growth_bytes();
+        let id = FileId(FileKey::of_version(mount, "", &[]).0);
+        self.budget.read_ahead(id, Some(client), bytes, traffic, shared_bytes).await
     }
 
     /// Records bytes that have arrived.

@@ -31,7 +31,7 @@ use crate::index::{Fetch, SectorCrcs};
 use crate::io_queue::{Fd, SpanMut};
 use crate::tier::mem::Memory;
 use citius_slow_log::Timer;
-use citius_understore::{FetchJob, Stability, UnderStore};
+use citius_understore::{FetchJob, REMOTE_READ_BYTES_MAX, Stability, UnderStore};
 use citius_wire::units::{GRAIN_BYTES, SECTOR_BYTES};
 use citius_wire::{BlockId, Describe, Described, Failure, Origin, Status};
 use rustix::io::Errno;
@@ -42,9 +42,7 @@ use tokio::sync::mpsc;
 
 /// Bytes of one read of a local under-store: long enough for a disk, short enough not to block the core.
 const LOCAL_READ_BYTES_MAX: u32 = 512 << 10;
-/// Bytes of one request to a remote under-store.
-pub(super) const REMOTE_READ_BYTES_MAX: u32 = 16 << 20;
-/// The same if a reader waits for the smaller half of a block, which it wants to map.
+/// Bytes of one request to a remote under-store if a reader waits for the smaller half of a block, which it wants to map.
 const REST_READ_BYTES_MAX: u32 = 2 << 20;
 /// Starting a fetch takes as long as copying this many bytes.
 const START_COST_BYTES: usize = 64 << 10;

@@ -98,8 +98,8 @@ impl Shard {
     ) -> Result<(), Failure> {
         let wanted = file.whole_block(index)?;
         let (loads, bytes) = (&self.worker_state()?.loads, u64::from(wanted.block_length));
-        let admit = |of_store| loads.admit((client, file.claims.mount), bytes, of_store);
-        let in_flight = unless_cancelled(cancelled, self.limit_of_store(file, &wanted).await?.map(admit)).await?;
+        let admit = |traffic| loads.admit((client, file.claims.mount), bytes, traffic);
+        let in_flight = unless_cancelled(cancelled, self.traffic_of_store(file, &wanted).await?.map(admit)).await?;
         let mode = match reason {
             LoadReason::Requested => MapMode::Complete,
             LoadReason::Copy => MapMode::Copy,

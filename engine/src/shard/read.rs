@@ -8,14 +8,14 @@
 
 use super::cached_block::{CacheEntry, CachedBlock};
 use super::disk::DiskFile;
-use super::fetch::{Destination, Fetched, Fill, REMOTE_READ_BYTES_MAX, Use, no_source_failure, pieces};
+use super::fetch::{Destination, Fetched, Fill, Use, no_source_failure, pieces};
 use super::{AttachedFile, BlockRange, Shard};
 use crate::cache::{AccessKind, Cache, FilePath, Purpose};
 use crate::executor::Queue;
 use crate::index::{Located, verify_sectors};
 use crate::io_queue::Span;
 use crate::net::outbox::Outbox;
-use citius_understore::{Budget, FileId};
+use citius_understore::{FileId, Traffic};
 use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{BlockId, Failure, Kind, Miss, Read, ReadAhead, ReadMode, ReadReply, ReadReplyView, Status};
 use futures::future::{Either, OptionFuture, select};
@@ -182,8 +182,9 @@ impl Shard {
         if !file.is_handed_on() {
             // The range has no pages and is not in flight yet, so a reader who gets there first does not wait for this.
             let (budget, id) = (&self.worker_state()?.budget, FileId(file.claims.file.0));
-            let share = |of_store| budget.read_ahead(id, file.client, wanted.range.len() as u64, of_store);
-            let _in_flight = unless_cancelled(cancelled, self.limit_of_store(file, &wanted).await?.map(share)).await?;
+            let share = |traffic| budget.read_ahead(id, file.client, wanted.range.len() as u64, traffic, || u64::MAX);
+            let _in_flight =
+                unless_cancelled(cancelled, self.traffic_of_store(file, &wanted).await?.map(share)).await?;
             return self.fetch_ahead(file, &wanted, Fill::Ahead(Purpose::Load)).await;
         }
         // The draining worker may not have heard of a newer version, whose pin the old one would take.
@@ -195,17 +196,17 @@ impl Shard {
         self.fetch_ahead(file, &wanted, Fill::Load).await
     }
 
-    /// Tells the bytes that the store of a range allows in flight, or `None` if the range needs no store.
-    pub(super) async fn limit_of_store(
+    /// The traffic with the store of a range, or `None` if the range needs no store.
+    pub(super) async fn traffic_of_store(
         self: &Rc<Self>,
         file: &AttachedFile,
         wanted: &BlockRange,
-    ) -> Result<Option<impl Fn() -> u64 + use<>>, Failure> {
+    ) -> Result<Option<Traffic>, Failure> {
         if !file.has_source() || self.is_in_a_tier(file, wanted) {
             return Ok(None);
         }
         let store = self.usable_store(file.claims.mount).await?;
-        Ok(store.map(|store| move || Budget::bytes_of_store(store.traffic(), REMOTE_READ_BYTES_MAX.into())))
+        Ok(store.map(|store| store.traffic().clone()))
     }
 
     /// Fetches a range unless a tier has it.

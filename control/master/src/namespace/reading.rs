@@ -39,6 +39,8 @@ type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Opener {
     Program,
+    /// A command, a job or the HTTP API, which often looks at a file only to manage the cache.
+    Tool,
     /// A client that expects a program to open the file.
     Prefetch,
 }
@@ -54,13 +56,15 @@ pub(crate) struct ReadTerms {
 
 impl ReadTerms {
     pub(crate) fn of(principal: &Principal, now_ms: u64) -> Self {
-        Self { links: Links::of(principal), age_limit: principal.age_limit, now_ms, opener: Opener::Program }
+        let is_tool = matches!(&*principal.peer.login.interface, "cli" | "job" | "http");
+        let opener = if is_tool { Opener::Tool } else { Opener::Program };
+        Self { links: Links::of(principal), age_limit: principal.age_limit, now_ms, opener }
     }
 
     #[inline]
     pub(super) fn tolerance(self, interval: SyncInterval) -> Tolerance {
         let mut tolerance = Tolerance::new(interval, self.age_limit, self.now_ms);
-        tolerance.is_ahead = self.opener == Opener::Prefetch;
+        tolerance.saves_request = self.opener == Opener::Program;
         tolerance
     }
 }
@@ -96,12 +100,8 @@ impl Reader {
             Some(ArchivedOperation::Within(freshness)) => Some(freshness.into()),
             _ => None,
         };
-        let asker = ReadTerms {
-            links,
-            age_limit: principal.age_limit.within(freshness, starts, now_ms),
-            now_ms,
-            opener: Opener::Program,
-        };
+        let age_limit = principal.age_limit.within(freshness, starts, now_ms);
+        let asker = ReadTerms { links, age_limit, ..ReadTerms::of(principal, now_ms) };
         let must_wait = |path: &str| {
             (self.leader.stores.has_folder_permissions() || self.leader.stores.has_remote())
                 && self.leader.state(|state| {

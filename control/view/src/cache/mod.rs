@@ -174,7 +174,7 @@ impl MetadataCache {
             return None;
         }
         let (key, mut shard) = self.locate(mount, path);
-        shard.hit(&key, !asker.is_ahead, |entry| asker.accepts(&entry.found, entry.requested_ms)).map(read)
+        shard.hit(&key, asker.saves_request, |entry| asker.accepts(&entry.found, entry.requested_ms)).map(read)
     }
 
     /// The cached metadata of a file that never changes, however old. Such a file can still be deleted, so this returns

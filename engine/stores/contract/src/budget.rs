@@ -1,16 +1,23 @@
 //! The bytes that a worker has in flight to and from its stores, shared equally by its transfers.
 //!
 //! A *transfer* is the upload of one file, or one client's read-ahead in one file. It counts while it has a request in
-//! flight or waiting. Each may always have one block in flight, so none can stop another, and a stalled store holds
-//! only the shares of its own transfers. Beyond that block, a request must fit into:
+//! flight or waiting. Each may always have one request in flight, so none can stop another, and a stalled store holds
+//! only the shares of its own transfers. Further ones must fit into three quarters of the requests that their store allows
+//! now. Beyond one block, a request must also fit into:
 //! - the budget, beside those of all transfers;
-//! - an equal share of the budget, and of the requests that its store allows now;
+//! - an equal share of the budget;
 //! - for an upload, its [`Window`], because a part that shares a slow link with too many others runs into its time
 //!   limit. That of a reader is kept by its client.
 //!
-//! Reads that a program waits for do not ask the budget. [`Ledger`] decides, without clock or lock.
+//! Reads that a program waits for do not ask the budget. So they find the store's queue empty, while the other requests
+//! wait here, where they can be cancelled. [`Ledger`] decides, without clock or lock.
 
-use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use citius_wire::{ClientId, Window, units::BLOCK_BYTES_DEFAULT};
 use parking_lot::Mutex;
@@ -20,6 +27,8 @@ use crate::{BufferMemory, BufferRoom, FileId, Traffic};
 
 /// The bytes that any transfer may have in flight. A writer's memory is taken in whole blocks anyway.
 pub const SHARE_BYTES_MIN: u64 = BLOCK_BYTES_DEFAULT as u64;
+/// The most bytes that one request fetches from a remote store.
+pub const REMOTE_READ_BYTES_MAX: u32 = 16 << 20;
 /// Transfers leave one part in this many of a store's requests to the calls that programs wait for.
 const SPARED_PART: u64 = 4;
 
@@ -63,12 +72,12 @@ struct Limits {
 
 impl Ledger {
     /// Counts a waiting request as in flight, if it fits.
-    fn admit(&mut self, id: TransferId, bytes: u64, limits: Limits) -> bool {
+    fn admit(&mut self, id: TransferId, bytes: u64, limits: Limits, has_store_room: bool) -> bool {
         let share = (limits.shared_bytes.min(self.bytes_max) / self.accounts.len() as u64).min(limits.own_bytes);
         let account = self.accounts.get_mut(&id).expect("a waiting request has an account");
         let after = account.bytes + bytes;
-        let fits =
-            account.bytes == 0 || after <= SHARE_BYTES_MIN || after <= share && self.bytes + bytes <= self.bytes_max;
+        let has_room = after <= SHARE_BYTES_MIN || after <= share && self.bytes + bytes <= self.bytes_max;
+        let fits = account.bytes == 0 || has_store_room && has_room;
         if fits {
             (account.bytes, self.bytes) = (after, self.bytes + bytes);
         }
@@ -98,38 +107,38 @@ impl Budget {
         UploadShare(Arc::new(Upload { budget: self.clone(), file, began: Instant::now(), window }))
     }
 
-    /// Waits until a reader may fetch `bytes` ahead. `shared_bytes` is from [`Budget::bytes_of_store`].
+    /// Waits until a reader may fetch `bytes` ahead from the store of `traffic`. It gets an equal share of `shared_bytes` too.
     pub async fn read_ahead(
         &self,
         file: FileId,
         client: Option<ClientId>,
         bytes: u64,
+        traffic: Traffic,
         shared_bytes: impl Fn() -> u64,
     ) -> Reservation {
-        self.reserve((file, client), bytes, || Limits { shared_bytes: shared_bytes(), own_bytes: u64::MAX }).await
+        let limits = || Limits { shared_bytes: shared_bytes(), own_bytes: u64::MAX };
+        self.reserve((file, client), (bytes, bytes.div_ceil(REMOTE_READ_BYTES_MAX.into())), traffic, limits).await
     }
 
-    /// The bytes that a store allows all transfers now, in requests of `request_bytes`.
-    pub fn bytes_of_store(traffic: &Traffic, request_bytes: u64) -> u64 {
-        let requests = traffic.concurrency_limit() as u64;
-        (requests - requests / SPARED_PART) * request_bytes
-    }
-
-    async fn reserve(&self, id: TransferId, bytes: u64, limits: impl Fn() -> Limits) -> Reservation {
+    async fn reserve(
+        &self,
+        id: TransferId,
+        (bytes, requests): (u64, u64),
+        traffic: Traffic,
+        limits: impl Fn() -> Limits,
+    ) -> Reservation {
         let queue = {
             let mut ledger = self.0.ledger.lock();
             let account = ledger.accounts.entry(id).or_default();
             account.requests += 1;
             Arc::clone(&account.queue)
         };
-        let mut reservation = Reservation { budget: self.clone(), id, bytes: 0 };
+        let mut reservation = Reservation { budget: self.clone(), id, traffic, bytes: 0, requests: 0 };
         let _first = queue.lock().await;
         loop {
             let mut released = pin!(self.0.released.notified());
             released.as_mut().enable();
-            let limits = limits();
-            if self.0.ledger.lock().admit(id, bytes, limits) {
-                reservation.bytes = bytes;
+            if reservation.try_fill((bytes, requests), limits()) {
                 return reservation;
             }
             released.await;
@@ -142,11 +151,28 @@ impl Budget {
 pub struct Reservation {
     budget: Budget,
     id: TransferId,
+    traffic: Traffic,
     bytes: u64,
+    requests: u64,
+}
+
+impl Reservation {
+    fn try_fill(&mut self, (bytes, requests): (u64, u64), limits: Limits) -> bool {
+        let (allowed, reserved) = (self.traffic.concurrency_limit() as u64, self.traffic.reserved_requests());
+        let mut ledger = self.budget.0.ledger.lock();
+        let has_store_room = reserved.load(Relaxed) < allowed - allowed / SPARED_PART;
+        let fits = ledger.admit(self.id, bytes, limits, has_store_room);
+        if fits {
+            reserved.fetch_add(requests, Relaxed);
+            (self.bytes, self.requests) = (bytes, requests);
+        }
+        fits
+    }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
+        self.traffic.reserved_requests().fetch_sub(self.requests, Relaxed);
         self.budget.0.ledger.lock().release(self.id, self.bytes);
         self.budget.0.released.notify_waiters();
     }
@@ -188,11 +214,8 @@ impl UploadShare {
     /// Waits until a part of `bytes` may be sent to the store of `traffic`.
     pub async fn reserve(&self, bytes: u64, traffic: &Traffic) -> PartInFlight {
         let Upload { budget, file, began, window } = &*self.0;
-        let limits = || Limits {
-            shared_bytes: Budget::bytes_of_store(traffic, bytes),
-            own_bytes: window.lock().0.growth_bytes(),
-        };
-        let reservation = budget.reserve((*file, None), bytes, limits).await;
+        let limits = || Limits { shared_bytes: u64::MAX, own_bytes: window.lock().0.growth_bytes() };
+        let reservation = budget.reserve((*file, None), (bytes, 1), traffic.clone(), limits).await;
         PartInFlight { reservation, sent_at: began.elapsed(), closings: window.lock().1 }
     }
 
@@ -218,7 +241,8 @@ mod tests {
 
     /// Takes all that a reader of this file gets without waiting, in requests of 16 MiB.
     fn take(budget: &Budget, file: u8) -> Vec<Reservation> {
-        let next = || budget.read_ahead(FileId([file; 16]), None, 16 * MIB, || u64::MAX).now_or_never();
+        let next =
+            || budget.read_ahead(FileId([file; 16]), None, 16 * MIB, Traffic::default(), || u64::MAX).now_or_never();
         std::iter::from_fn(next).collect()
     }
 
@@ -234,6 +258,22 @@ mod tests {
         drop((first, second, more));
         let ledger = budget.0.ledger.lock();
         assert!(ledger.bytes == 0 && ledger.accounts.is_empty(), "{ledger:?}");
+    }
+
+    #[test]
+    fn short_requests_leave_a_quarter_of_their_store_but_each_transfer_gets_one() {
+        let budget = Budget::new(1024 * MIB, None);
+        let store = || Traffic::new(crate::TrafficSettings { max_concurrency: 8, ..Default::default() });
+        let take = |file, traffic: &Traffic| {
+            let next =
+                || budget.read_ahead(FileId([file; 16]), None, 1000, traffic.clone(), || u64::MAX).now_or_never();
+            Vec::from_iter(std::iter::from_fn(next))
+        };
+        let (one, other) = (store(), store());
+        let taken = [take(1, &one), take(2, &one), take(3, &other)];
+        assert_eq!(taken.each_ref().map(Vec::len), [6, 1, 6]);
+        drop(taken);
+        assert_eq!(take(2, &one).len(), 6);
     }
 
     fn take_parts(share: &UploadShare, traffic: &Traffic) -> Vec<PartInFlight> {

@@ -67,7 +67,7 @@ pub use bucket::{
     ATTRIBUTES_BYTES_MAX, ATTRIBUTES_TREE, AttributeListing, AttributeObject, Bucket, CONTENT_HEADERS,
     CONTENT_TYPE_DEFAULT, DESCRIBES_COPY, ObjectMetadata, TAGS, USER_METADATA_PREFIX, content_type_of,
 };
-pub use budget::{Budget, PartInFlight, Reservation, SHARE_BYTES_MIN, UploadShare};
+pub use budget::{Budget, PartInFlight, REMOTE_READ_BYTES_MAX, Reservation, SHARE_BYTES_MIN, UploadShare};
 pub use buffers::{BufferMemory, BufferRoom};
 pub use catalog::Catalog;
 pub use citius_wire::{

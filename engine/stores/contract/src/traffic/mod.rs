@@ -42,7 +42,10 @@ mod tests;
 
 use std::{
     fmt,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -86,6 +89,7 @@ struct Shared {
     settings: TrafficSettings,
     counters: SharedCounters,
     limiter: Arc<Limiter>,
+    reserved_requests: AtomicU64,
     breaker: Mutex<Breaker>,
     budget: Mutex<RetryBudget>,
     hedger: Mutex<Hedger>,
@@ -194,6 +198,7 @@ impl Traffic {
         let now = now();
         Self(Arc::new(Shared {
             limiter: Arc::new(Limiter::new(settings.max_concurrency)),
+            reserved_requests: AtomicU64::new(0),
             breaker: Mutex::default(),
             budget: Mutex::new(RetryBudget::new(now)),
             hedger: Mutex::default(),
@@ -216,6 +221,11 @@ impl Traffic {
     /// because the others would use up their retry timeout while they wait for their turn.
     pub fn concurrency_limit(&self) -> usize {
         self.0.limiter.usage().0
+    }
+
+    /// The requests that a [`Budget`](crate::Budget) has granted to transfers with this store.
+    pub(crate) fn reserved_requests(&self) -> &AtomicU64 {
+        &self.0.reserved_requests
     }
 
     /// The number of requests that were repeated after a failure so far.

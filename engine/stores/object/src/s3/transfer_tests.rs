@@ -127,9 +127,8 @@ async fn one_writer_reaches_128_requests_and_falls_back() {
 async fn one_reader_reaches_128_requests_and_falls_back() {
     let (server, budget) = (Distant::default(), budget());
     let (store, path, token) = (server.mount(), StorePath::parse("f").unwrap(), VersionToken::new(b"\"v\"").unwrap());
-    let of_store = || Budget::bytes_of_store(store.traffic(), 16 * MIB);
     let reads = (0..8000).map(async |number| {
-        let _in_flight = budget.read_ahead(FileId([1; 16]), None, 16 * MIB, of_store).await;
+        let _in_flight = budget.read_ahead(FileId([1; 16]), None, 16 * MIB, store.traffic().clone(), || u64::MAX).await;
         store.read(&path, &token, number * 16 * MIB..(number + 1) * 16 * MIB, &mut |_: u64, _: &[u8]| {}).await
     });
     server.check_adapts(async { try_join_all(reads).await.map(drop) }).await;
