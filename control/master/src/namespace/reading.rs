@@ -39,7 +39,7 @@ type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Opener {
     Program,
-    /// A command, a job or the HTTP API, which often looks at a file only to manage the cache.
+    /// See [`Principal::is_tool`].
     Tool,
     /// A client that expects a program to open the file.
     Prefetch,
@@ -56,8 +56,7 @@ pub(crate) struct ReadTerms {
 
 impl ReadTerms {
     pub(crate) fn of(principal: &Principal, now_ms: u64) -> Self {
-        let is_tool = matches!(&*principal.peer.login.interface, "cli" | "job" | "http");
-        let opener = if is_tool { Opener::Tool } else { Opener::Program };
+        let opener = if principal.is_tool() { Opener::Tool } else { Opener::Program };
         Self { links: Links::of(principal), age_limit: principal.age_limit, now_ms, opener }
     }
 

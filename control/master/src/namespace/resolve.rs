@@ -210,7 +210,8 @@ impl Resolver {
         let asks_store = reader.is_some_and(Principal::asks_store);
         let reader = reader.filter(|_| !is_changing);
         let own_limit = if is_changing { AgeLimit::Zero } else { AgeLimit::OfMount };
-        let tolerance = Tolerance::new(mounted.interval, reader.map_or(own_limit, |reader| reader.age_limit), now_ms);
+        let mut tolerance = Tolerance::new(mounted.interval, reader.map_or(own_limit, |it| it.age_limit), now_ms);
+        tolerance.saves_request = reader.is_some_and(|reader| !reader.is_tool());
         let immutable = reader.map(|reader| &reader.peer.login.consistency.immutable);
         if let Some(found) = self.view.cached(&mounted, path, &tolerance, immutable) {
             return Ok(ResolvedPath::cached(mounted, found));

@@ -164,7 +164,7 @@ impl MetadataCache {
     /// The cached metadata of a path, if it is recent enough.
     pub fn fresh(&self, mount: MountId, path: &str, since: Since) -> Option<Found> {
         let (key, mut shard) = self.locate(mount, path);
-        shard.hit(&key, true, |entry| since.accepts(entry.requested_ms)).cloned()
+        shard.hit(&key, false, |entry| since.accepts(entry.requested_ms)).cloned()
     }
 
     /// Reads the cached metadata of a path, if a request may get it. `read` runs under the shard's lock.
@@ -638,7 +638,7 @@ mod tests {
         }
         assert_eq!(cache.figures().misses, 1);
         assert_eq!(cache.saved_requests(MOUNT), 99, "one request served a hundred callers");
-        assert!(cache.fresh(MOUNT, "a", Since::EVER).is_some());
+        assert!(cache.read(MOUNT, "a", &at(0), Found::clone).is_some());
         assert_eq!((cache.saved_requests(MOUNT), cache.saved_requests(MountId(MOUNT.0 + 1))), (100, 0));
         cache.changed_under(MOUNT, "");
         assert_eq!(cache.saved_requests(MOUNT), 100, "counters never fall while the mount exists");
