@@ -7,7 +7,7 @@ use crate::issued::{Configs, Issued};
 use citius_rpc::{Socket as _, Stream, TlsMode, TlsSession};
 use citius_wire::{Protection, Token};
 use rustls::server::NoServerSessionStorage;
-use rustls::{ServerConfig, ServerConnection, SupportedProtocolVersion, version};
+use rustls::{NamedGroup, ServerConfig, ServerConnection, SupportedProtocolVersion, version};
 use std::io;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -116,7 +116,10 @@ pub(crate) fn http_config(identity: Identity) -> io::Result<Arc<ServerConfig>> {
 }
 
 fn config(identity: Identity, versions: &[&'static SupportedProtocolVersion]) -> io::Result<ServerConfig> {
-    ServerConfig::builder_with_provider(citius_rpc::crypto_provider().into())
+    let mut provider = citius_rpc::crypto_provider();
+    // A server of rustls prefers this slow curve in any order of groups, and makes each client send its hello again for it.
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    ServerConfig::builder_with_provider(provider.into())
         .with_protocol_versions(versions)
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(identity.chain, identity.key))
         .map_err(io::Error::other)

@@ -95,10 +95,10 @@ fn common_name(text: String) -> DistinguishedName {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rustls::RootCertStore;
     use rustls::client::WebPkiServerVerifier;
     use rustls::client::danger::ServerCertVerifier as _;
     use rustls::pki_types::UnixTime;
+    use rustls::{ClientConfig, ClientConnection, HandshakeKind, NamedGroup, RootCertStore, ServerConnection};
 
     const TOKEN: Token = Token([0xa5; 32]);
     const NOW: Duration = Duration::from_secs(1_800_000_000);
@@ -116,10 +116,22 @@ mod tests {
 
     /// The libraries default to P-384, whose handshakes take so long that reconnecting clients starve a busy master.
     #[test]
-    fn a_handshake_uses_only_fast_curves() {
-        let issued = Authority::of(&TOKEN).unwrap().issue(Vec::new(), SystemTime::UNIX_EPOCH + NOW).unwrap();
+    fn a_handshake_takes_one_hello_and_only_fast_curves() {
+        let issued = Authority::of(&TOKEN).unwrap().issue(vec!["node1".to_owned()], SystemTime::now()).unwrap();
         assert_eq!(KeyPair::try_from(issued.key.secret_der()).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
-        assert_eq!(citius_rpc::crypto_provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+        let mut roots = RootCertStore::empty();
+        roots.add(issued.chain[1].clone()).unwrap();
+        let builder = ClientConfig::builder_with_provider(citius_rpc::crypto_provider().into());
+        let config = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+        let mut client =
+            ClientConnection::new(config.with_no_client_auth().into(), "node1".try_into().unwrap()).unwrap();
+        let mut server = ServerConnection::new(crate::acceptor::rpc_config(issued).unwrap()).unwrap();
+        let mut hello = Vec::new();
+        client.write_tls(&mut hello).unwrap();
+        server.read_tls(&mut &hello[..]).unwrap();
+        server.process_new_packets().unwrap();
+        let group = server.negotiated_key_exchange_group().map(|group| group.name());
+        assert_eq!((group, server.handshake_kind()), (Some(NamedGroup::X25519), Some(HandshakeKind::Full)));
     }
 
     #[test]
