@@ -253,3 +253,26 @@ fn seccomp_profile_is_named_as_the_cause() {
     let said = std::thread::spawn(forbidden).join().unwrap();
     assert!(said.contains("seccomp") && !said.contains("ulimit"), "{said}");
 }
+
+#[test]
+fn the_kernel_threads_of_a_pinned_queue_have_the_other_cores() {
+    use rustix::thread::{CpuSet, Pid, gettid, sched_getaffinity, sched_getcpu, sched_setaffinity};
+    let (mut others, mut own) = (sched_getaffinity(None).unwrap(), CpuSet::new());
+    if others.count() == 1 || IoEngine::of_environment() != IoEngine::IoUring {
+        return;
+    }
+    let core = sched_getcpu();
+    own.set(core);
+    others.unset(core);
+    let pinned = move || {
+        sched_setaffinity(None, &own).unwrap();
+        let io = IoQueue::new(8, IoEngine::IoUring).unwrap();
+        io.fallocate_then(Fd::from(&file_with(b"")), FallocateFlags::empty(), 0..1, None, drop).unwrap();
+        assert!(io.drain(Duration::from_secs(20)));
+        let name = format!("iou-wrk-{}\n", gettid().as_raw_pid());
+        let mut threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        let found = threads.find(|task| std::fs::read_to_string(task.path().join("comm")).is_ok_and(|is| is == name));
+        sched_getaffinity(Pid::from_raw(found.unwrap().file_name().to_str().unwrap().parse().unwrap())).unwrap()
+    };
+    assert_eq!(std::thread::spawn(pinned).join().unwrap(), others);
+}

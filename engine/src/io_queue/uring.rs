@@ -11,6 +11,7 @@ use super::driver::{Call, Completion, Driver, Request};
 use io_uring::squeue::{Entry, Flags};
 use io_uring::types::{self, Fd};
 use io_uring::{IoUring, opcode};
+use rustix::thread::{CpuSet, sched_getaffinity};
 use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
@@ -33,6 +34,9 @@ impl Uring {
         let uring = build(entries).map_err(|error| explain_setup_error(&error))?;
         if !uring.params().is_feature_nodrop() || !uring.params().is_feature_ext_arg() {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "io_uring may drop completions before Linux 5.11"));
+        }
+        if let Err(error) = move_kernel_threads(&uring) {
+            tracing::debug!(%error, "the kernel threads of an I/O queue may share the core of their shard");
         }
         Ok(Self { uring, completions: VecDeque::new() })
     }
@@ -150,6 +154,22 @@ fn build(entries: u32) -> io::Result<IoUring> {
         }
         result => result,
     }
+}
+
+/// Moves the kernel threads of a pinned thread's queue to the other cores of the process. They would inherit its core,
+/// and reads would wait while they zero pages.
+fn move_kernel_threads(uring: &IoUring) -> io::Result<()> {
+    let (all, own) = (sched_getaffinity(Some(rustix::process::getpid()))?, sched_getaffinity(None)?);
+    if own.count() >= all.count() {
+        return Ok(());
+    }
+    // SAFETY: a set of cores consists of integers.
+    let mut others: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+    for core in (0..CpuSet::MAX_CPU).filter(|core| all.is_set(*core) && !own.is_set(*core)) {
+        // SAFETY: the call checks that the set has this core.
+        unsafe { libc::CPU_SET(core, &mut others) };
+    }
+    uring.submitter().register_iowq_aff(&others)
 }
 
 fn explain_setup_error(error: &io::Error) -> io::Error {
