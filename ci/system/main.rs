@@ -54,6 +54,7 @@ mod outage;
 mod paths;
 mod prediction;
 mod previous_clients;
+mod read_ahead;
 mod refusals;
 mod rewrites;
 mod s3;
