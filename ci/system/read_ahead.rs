@@ -1,4 +1,4 @@
-//! What is fetched ahead from a distant bucket, in which order, and how it is counted.
+//! Tests the read-ahead from a distant bucket: its requests, their order, and their counts.
 
 use crate::bucket::Prefix;
 use crate::distant::{Distant, HOUR, read, relay};
