@@ -34,26 +34,13 @@ impl Distant {
 
     fn on(prefix: Prefix, (files, length): (usize, usize), flags: &[&str]) -> Self {
         let local = Process::start(&["local", "--listen=127.0.0.1:0", "--memory=512MiB", "--shards=2"]);
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         prefix.put_all((0..files).map(|number| (format!("d/{number:03}"), noise(length, number as u64))));
-        let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let store = prefix.endpoint().replace("http://", "");
         let (sender, lines) = channel();
-        std::thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let store = TcpStream::connect(&store).unwrap();
-                let sender = sender.clone();
-                relay(&store, &client, |_| {});
-                relay(&client, &store, move |line| {
-                    // Ignore requests for the hidden objects that store file attributes. They are listed periodically
-                    // and written in the background; ffi/mount/tests counts them.
-                    if line.ends_with(" HTTP/1.1")
-                        && !line.contains(ATTRIBUTES_TREE)
-                        && sender.send(line.to_owned()).is_ok()
-                    {
-                        std::thread::sleep(DISTANCE);
-                    }
-                });
+        let endpoint = proxy(prefix.endpoint(), move |line| {
+            // Ignore requests for the hidden objects that store file attributes. They are listed periodically and written
+            // in the background; ffi/mount/tests counts them.
+            if line.ends_with(" HTTP/1.1") && !line.contains(ATTRIBUTES_TREE) && sender.send(line.to_owned()).is_ok() {
+                std::thread::sleep(DISTANCE);
             }
         });
         prefix.mount_through(&endpoint, &local, "/data", flags);
@@ -112,6 +99,20 @@ pub(crate) fn relay(from: &TcpStream, to: &TcpStream, on_first_line: impl Fn(&st
         }
         to.shutdown(Shutdown::Write)
     });
+}
+
+/// Starts a proxy in front of `store`, and returns its endpoint. Each piece of a request waits until `on_first_line` returns.
+pub(crate) fn proxy(store: &str, on_first_line: impl Fn(&str) + Clone + Send + 'static) -> String {
+    let (listener, store) = (TcpListener::bind("127.0.0.1:0").unwrap(), store.replace("http://", ""));
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let store = TcpStream::connect(&store).unwrap();
+            relay(&store, &client, |_| {});
+            relay(&client, &store, on_first_line.clone());
+        }
+    });
+    endpoint
 }
 
 pub(crate) fn read(client: &Client, number: usize) {

@@ -1,7 +1,7 @@
 //! Tests the read-ahead from a distant bucket: its requests, their order, and their counts.
 
 use crate::bucket::Prefix;
-use crate::distant::{Distant, HOUR, read, relay};
+use crate::distant::{Distant, HOUR, proxy, read, relay};
 use crate::support::{Process, noise};
 use citius_client::{Config, Local};
 use std::io::Read;
@@ -52,21 +52,11 @@ fn a_read_goes_ahead_of_the_requests_of_a_load() {
     let prefix = Prefix::new("far-ahead");
     prefix.put_all((0..40).map(|number| (format!("d/held-{number}"), noise(1000, number))));
     prefix.put("wanted", noise(1000, 40));
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    let store = prefix.endpoint().replace("http://", "");
     let ((sender, held), gate) = (channel(), Arc::new(RwLock::new(())));
     let gate_of_store = Arc::clone(&gate);
-    std::thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let (store, sender, gate) =
-                (TcpStream::connect(&store).unwrap(), sender.clone(), Arc::clone(&gate_of_store));
-            relay(&store, &client, |_| {});
-            relay(&client, &store, move |line| {
-                if line.starts_with("GET ") && line.contains("/d/held-") && sender.send(()).is_ok() {
-                    drop(gate.read());
-                }
-            });
+    let endpoint = proxy(prefix.endpoint(), move |line| {
+        if line.starts_with("GET ") && line.contains("/d/held-") && sender.send(()).is_ok() {
+            drop(gate_of_store.read());
         }
     });
     let local = Process::local(&[]);

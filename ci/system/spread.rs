@@ -3,13 +3,12 @@
 
 use crate::bucket::Prefix;
 use crate::cluster::worker_with;
-use crate::distant::relay;
+use crate::distant::proxy;
 use crate::master_health::start_link;
 use crate::support::{Process, noise, poll, random};
 use citius_client::{Client, Config, Local};
 use citius_testbed::servers::Ports;
 use std::collections::BTreeSet;
-use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -36,7 +35,7 @@ impl Hosts {
         prefix.put_all(files.iter().enumerate().map(|(number, bytes)| (format!("file{number}"), bytes.clone())));
         let master = Process::start(&["master", "--listen", "127.0.0.1:0"]);
         let fetches = Arc::default();
-        let endpoint = count_fetches(prefix.endpoint().replace("http://", ""), Arc::clone(&fetches));
+        let endpoint = count_fetches(prefix.endpoint(), Arc::clone(&fetches));
         prefix.mount_through(&endpoint, &master, "/lake", &[]);
         let mut this = Self { workers: Vec::new(), master, files, fetches, _prefix: prefix };
         this.add_workers(hosts, &[]);
@@ -101,21 +100,11 @@ impl Hosts {
 }
 
 /// Starts a proxy in front of `store` that counts content fetches. Returns the proxy's endpoint.
-fn count_fetches(store: String, fetches: Arc<AtomicUsize>) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    std::thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let store = TcpStream::connect(&store).unwrap();
-            let fetches = Arc::clone(&fetches);
-            relay(&store, &client, |_| {});
-            relay(&client, &store, move |line| {
-                let is_fetch = line.starts_with("GET ") && line.contains("/file") && !line.contains('?');
-                fetches.fetch_add(is_fetch.into(), Relaxed);
-            });
-        }
-    });
-    endpoint
+fn count_fetches(store: &str, fetches: Arc<AtomicUsize>) -> String {
+    proxy(store, move |line| {
+        let is_fetch = line.starts_with("GET ") && line.contains("/file") && !line.contains('?');
+        fetches.fetch_add(is_fetch.into(), Relaxed);
+    })
 }
 
 #[test]
