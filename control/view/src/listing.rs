@@ -8,8 +8,11 @@ use citius_wire::{Failure, NamespacePath, Status};
 use futures::StreamExt;
 
 use crate::cache::{ListedFor, found_entries};
+use crate::lookup::Question;
 use crate::stale::since_while_away;
-use crate::{ListedPage, ListingStamp, Since, Source, StoreWait, SyncInterval, Tolerance, View, failure_of_store};
+use crate::{
+    Found, ListedPage, ListingStamp, Since, Source, StoreWait, SyncInterval, Tolerance, View, failure_of_store,
+};
 
 /// A position in the listing of a directory.
 pub struct StoreListing {
@@ -28,6 +31,8 @@ pub struct StoreListing {
 struct Request {
     pages: Pages,
     at_ms: u64,
+    /// For caching that the directory is missing.
+    question: Question,
     /// When the listing began, which is needed to cache its pages. `None` in a folder that is always asked.
     stamp: Option<ListingStamp>,
 }
@@ -108,7 +113,7 @@ impl StoreListing {
             }
             _ => look_up()?,
         };
-        if self.purpose == ListedFor::Reader && (self.after.is_empty() || !page.entries.is_empty()) {
+        if self.tolerance.saves_request && (self.after.is_empty() || !page.entries.is_empty()) {
             self.source.checked()?.traffic().count_saved(1);
         }
         Some(page)
@@ -124,9 +129,10 @@ impl StoreListing {
             let is_kept = *interval != SyncInterval::Zero || self.source.is_remote();
             let stamp = is_kept.then(|| cache.begin_listing(*id, directory, *interval, at_ms));
             let pages = self.source.store()?.list(&self.source.store_path(&self.path)?, &self.after);
-            self.request = Some(Request { pages, at_ms, stamp });
+            self.request =
+                Some(Request { pages, at_ms, question: view.begin_question(&self.source, &self.path), stamp });
         }
-        let Request { pages, at_ms, stamp } = self.request.as_mut().expect("it was just set");
+        let Request { pages, at_ms, question, stamp } = self.request.as_mut().expect("it was just set");
         let mut listed = Vec::new();
         let wait = (!self.source.is_scratch()).then(StoreWait::begin);
         while listed.is_empty()
@@ -138,6 +144,9 @@ impl StoreListing {
                 && cache.keep_missing_directory(stamp, self.purpose)
             {
                 view.host.recall(&self.path).await;
+            }
+            if self.source.is_listed_object_store() && matches!(page, Err(Failure { status: Status::NotFound, .. })) {
+                view.keep_answer(&self.source, &self.path, question, &Found::Nothing).await;
             }
             let Page { entries, refused } = page?;
             self.source.outage.note_answer();

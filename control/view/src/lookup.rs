@@ -3,11 +3,13 @@
 //! Budget: no request for a cached immutable file. Otherwise one, if the cached metadata is too old for the request.
 //! Concurrent lookups of a path share a request that has started late enough for each.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use citius_understore::{Error as StoreError, Kind, LocalDirectory, LocalStat};
 use citius_wire::{Failure, NamePatterns, NamespacePath};
 
+use crate::cache::FetchStamp;
 use crate::{Found, MetadataCache, Since, Source, StoreWait, SyncInterval, Tolerance, View, failure_of_store};
 
 /// The habits of the program behind a lookup, which decide whether a listing pays off.
@@ -30,6 +32,14 @@ pub enum Likely {
     File,
     /// A listing comes first.
     DirectoryOrNothing,
+    /// Both requests are sent at once.
+    Either,
+}
+
+/// What the cache had of a path when the store was asked about it.
+pub(crate) struct Question {
+    asked: FetchStamp,
+    previous: Option<Found>,
 }
 
 impl View {
@@ -45,12 +55,13 @@ impl View {
         let is_declared = |(name, own): (&str, &NamePatterns)| own.matches(name) || source.immutable.matches(name);
         // In a folder a declaration does not count, because a stat there costs no request.
         let is_immutable = path.name().zip(immutable).is_some_and(is_declared) && source.is_remote();
-        let file = is_immutable.then(|| self.cache.immutable_file(source.id, source.relative(path))).flatten();
+        let file =
+            is_immutable.then(|| self.cache.immutable_file(source.id, source.relative(path), tolerance)).flatten();
         file.or_else(|| self.cache.read(source.id, source.relative(path), tolerance, Found::clone))
     }
 
     /// Looks up a path that is not [cached](Self::cached). `reader` is `None` for the master's own lookups. Returns `None`
-    /// if the store is away, and [`Self::answer_while_away`] must do.
+    /// if the store is away, and [`Self::answer_while_away`] must do. `wanted` is what the caller would guess.
     ///
     /// # Errors
     /// The store's. A missing path is an answer, not an error.
@@ -59,25 +70,26 @@ impl View {
         source: &Arc<Source>,
         path: &NamespacePath,
         tolerance: Tolerance,
-        reader: Option<Habits>,
+        (reader, wanted): (Option<Habits>, Likely),
     ) -> Option<Result<Found, Failure>> {
         if !reader.is_some_and(|reader| self.can_do_without_store(source, path, &tolerance, reader)) {
-            return Some(self.fetch_from_store(source, path, &tolerance, reader).await);
+            return Some(self.fetch_from_store(source, path, &tolerance, (reader, wanted)).await);
         }
         let (view, own, at) = (self.shared(), Arc::clone(source), path.clone());
-        let request = async move { view.fetch_from_store(&own, &at, &tolerance, reader).await };
+        let request = async move { view.fetch_from_store(&own, &at, &tolerance, (reader, wanted)).await };
         Box::pin(self.ask_unless_away(source, path, request)).await
     }
 
-    async fn fetch_from_store(
+    pub(crate) async fn fetch_from_store(
         &self,
         source: &Arc<Source>,
         path: &NamespacePath,
         tolerance: &Tolerance,
-        reader: Option<Habits>,
+        (reader, wanted): (Option<Habits>, Likely),
     ) -> Result<Found, Failure> {
         source.store_path(path)?;
-        let (previous, likely) = (self.cache.last(source.id, source.relative(path)), self.likely(source, path));
+        let previous = self.cache.last(source.id, source.relative(path));
+        let likely = self.likely(source, path, wanted);
         let steady_reader = reader.filter(|reader| tolerance.is_scan || reader.has_session);
         let _permit;
         if let Some(reader) = steady_reader {
@@ -111,11 +123,17 @@ impl View {
     }
 
     /// Guesses the kind of a path from the last listing of its directory, however old, or else from the last stat there.
-    pub fn likely(&self, source: &Source, path: &NamespacePath) -> Likely {
+    /// The first stat in a directory goes by `wanted`, but a name with an extension is taken for a file.
+    pub fn likely(&self, source: &Source, path: &NamespacePath, wanted: Likely) -> Likely {
         let (id, store_path) = (source.id, source.relative(path));
-        let is_file =
-            self.cache.last_known(id, store_path).is_none() && self.cache.has_found_file_beside(id, store_path);
-        if is_file { Likely::File } else { Likely::DirectoryOrNothing }
+        if matches!(wanted, Likely::DirectoryOrNothing)
+            || self.cache.last_known(id, store_path).is_some()
+            || !self.cache.has_found_file_beside(id, store_path)
+        {
+            return Likely::DirectoryOrNothing;
+        }
+        let may_be_directory = source.bucket().is_some() && Path::new(store_path).extension().is_none();
+        if may_be_directory && self.cache.claim_first_stat(id, store_path) { wanted } else { Likely::File }
     }
 
     /// Asks the store about a path, whatever is cached, and keeps the answer.
@@ -123,20 +141,29 @@ impl View {
     /// # Errors
     /// As [`Self::fetch`].
     pub async fn stat(&self, source: &Arc<Source>, path: &NamespacePath, likely: Likely) -> Result<Found, Failure> {
+        let question = self.begin_question(source, path);
+        let wait = StoreWait::begin();
+        let found = stat_store(Arc::clone(source), path.clone(), question.previous.clone(), likely).await?;
+        drop(wait);
+        self.keep_answer(source, path, &question, &found).await;
+        Ok(found)
+    }
+
+    pub(crate) fn begin_question(&self, source: &Source, path: &NamespacePath) -> Question {
         let store_path = source.relative(path);
         let asked = self.cache.fetch_stamp(source.id, store_path, self.host.now_ms());
-        let previous = self.cache.last(source.id, store_path);
-        let wait = StoreWait::begin();
-        let found = stat_store(Arc::clone(source), path.clone(), previous.clone(), likely).await?;
-        drop(wait);
+        Question { asked, previous: self.cache.last(source.id, store_path) }
+    }
+
+    pub(crate) async fn keep_answer(&self, source: &Source, path: &NamespacePath, question: &Question, found: &Found) {
+        let Question { asked, previous } = question;
         let keep = if source.is_remote() { MetadataCache::keep_stat } else { MetadataCache::keep };
-        keep(&self.cache, asked, source.id, store_path, found.clone());
+        keep(&self.cache, *asked, source.id, source.relative(path), found.clone());
         // Otherwise a client's change could fail because of another program's file, while its cached listing still says
         // that the file does not exist.
-        if previous.map_or(found.file().is_some(), |previous| found.differs_from(&previous)) {
+        if previous.as_ref().map_or(found.file().is_some(), |previous| found.differs_from(previous)) {
             self.host.recall(path).await;
         }
-        Ok(found)
     }
 
     /// Asks a folder of this machine about a path, and keeps the answer. Returns `None` if a stat would have to wait.
@@ -184,14 +211,21 @@ async fn stat_store(
     {
         return Ok(found);
     }
-    let expects_file =
-        matches!((&previous, likely), (Some(Found::File(_)), _) | (None | Some(Found::Nothing), Likely::File));
-    let answer = if expects_file { store.stat(&store_path).await } else { store.stat_by_listing(&store_path).await };
+    let likely = match previous {
+        Some(Found::File(_)) => Likely::File,
+        Some(Found::Directory { .. }) => Likely::DirectoryOrNothing,
+        None | Some(Found::Nothing) => likely,
+    };
+    let answer = match (likely, store.bucket()) {
+        (Likely::DirectoryOrNothing, _) => store.stat_by_listing(&store_path).await,
+        (Likely::Either, Some(bucket)) => bucket.stat_both_ways(&store_path).await,
+        (Likely::File | Likely::Either, _) => store.stat(&store_path).await,
+    };
     match answer {
         Ok(stat) => {
             debug_assert!(stat.kind == Kind::File || stat.len == 0);
             let found = Found::of_stat(source.id, store_path.as_str(), &stat, previous.as_ref());
-            Ok(if expects_file { found } else { found.listed(None) })
+            Ok(if matches!(likely, Likely::DirectoryOrNothing) { found.listed(None) } else { found })
         }
         // Nothing can exist below a file, so `NotADirectory` means that the path is missing.
         Err(StoreError::NotFound { .. } | StoreError::NotADirectory { .. }) => Ok(Found::Nothing),

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 
 use crate::cache::ListedFor;
-use crate::{AgeLimit, Found, Habits, Since, Source, StoreListing, SyncInterval, Tolerance, View};
+use crate::{AgeLimit, Found, Habits, Likely, Since, Source, StoreListing, SyncInterval, Tolerance, View};
 
 /// The minimum time between two such listings of one directory. Without it, each name in a large directory might list
 /// another page.
@@ -86,6 +86,26 @@ impl View {
         (found != Found::Nothing).then_some(found)
     }
 
+    /// The highest of the paths at and above `path` that have just been missing.
+    pub fn missing_top<'a>(&self, source: &Source, path: &'a NamespacePath) -> Option<&'a str> {
+        let since = self.tolerance(source, AgeLimit::Recent).since;
+        let missing = self.cache.missing_ancestors(source.id, source.relative(path));
+        let top = missing.filter(|(_, at_ms)| since.accepts(*at_ms)).last();
+        top.filter(|_| source.is_listed_object_store()).map(|(top, _)| top)
+    }
+
+    /// Looks up a directory that a change will make if it is missing. Concurrent changes share the request.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn find_directory(&self, source: &Arc<Source>, path: &NamespacePath) -> Result<Found, Failure> {
+        if self.missing_top(source, path).is_some() && source.accepts(path) {
+            return Ok(Found::Nothing);
+        }
+        let tolerance = self.tolerance(source, AgeLimit::Recent);
+        self.fetch_from_store(source, path, &tolerance, (None, Likely::DirectoryOrNothing)).await
+    }
+
     /// Whether a listing shows that `path` is missing, and may be used to answer `reader`.
     ///
     /// Most readers may use only listings that were fetched for reads. One that looks before it creates may also use those
@@ -99,15 +119,20 @@ impl View {
         tolerance: &Tolerance,
     ) -> bool {
         let is_read = self.is_read_beside(source, path, tolerance.since);
+        let is_cached = |since| {
+            let is_missing = self.is_missing_since(source, path, since);
+            source.open().inspect(|store| store.traffic().count_saved((is_missing && tolerance.saves_request).into()));
+            is_missing
+        };
         if !reader.looks_before_creating {
-            return is_read && self.is_missing_since(source, path, tolerance.since);
+            return is_read && is_cached(tolerance.since);
         }
         let is_tolerant = is_read || reader.writes_behind || tolerance.has_own_limit;
         let since = match is_tolerant {
             true => tolerance.since,
             false => Tolerance::new(source.interval, AgeLimit::Recent, tolerance.now_ms).since,
         };
-        self.is_missing_since(source, path, since)
+        is_cached(since)
             || source.is_listed_object_store()
                 && self.cache.was_missing_in_small_directory(source.id, source.relative(path))
                 && self.list_and_look_up(source, path, since).await == Some(Found::Nothing)
@@ -120,10 +145,9 @@ impl View {
 
     /// Returns false for a name that the store may reject, so that a stat reports the error.
     fn is_missing_since(&self, source: &Source, path: &NamespacePath, since: Since) -> bool {
-        let is_missing = since != Since::NEVER
+        since != Since::NEVER
             && self.cache.missing_since(source.id, source.relative(path)).is_some_and(|at_ms| since.accepts(at_ms))
-            && source.accepts(path);
-        source.open().filter(|_| is_missing).inspect(|store| store.traffic().count_saved(1)).is_some()
+            && source.accepts(path)
     }
 
     fn cached_or_missing(&self, source: &Source, path: &NamespacePath, since: Since) -> Option<Found> {

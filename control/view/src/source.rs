@@ -161,6 +161,11 @@ impl Source {
         self.is_worth_listing() && self.open().is_some_and(|store| !store.capabilities().real_directories)
     }
 
+    /// Whether it is a bucket in which a new directory never replaces an object.
+    pub fn checks_new_directories(&self) -> bool {
+        self.bucket().is_some_and(|bucket| bucket.checks_new_directories())
+    }
+
     /// Whether the store is open, and accepts this path as the name of a file or directory.
     pub fn accepts(&self, path: &NamespacePath) -> bool {
         let Some(capabilities) = self.open().map(|store| store.capabilities()) else { return false };

@@ -17,7 +17,7 @@ const SHARDS: usize = 64;
 const STARTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("it is not zero");
 
 /// The earliest time at which an answer may have been requested from the store. It does not move during a slow call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Since(pub(crate) u64);
 
 impl Since {
@@ -25,6 +25,11 @@ impl Since {
     pub const EVER: Self = Self(0);
     /// Only a request of its own will do.
     pub const NEVER: Self = Self(u64::MAX);
+
+    /// Accepts the answers that were requested later than this.
+    pub fn after(time_ms: u64) -> Self {
+        Self(time_ms.saturating_add(1))
+    }
 
     /// Whether an answer that was requested at this time may be used.
     #[inline]
@@ -52,13 +57,18 @@ pub enum AgeLimit {
         is_binding: bool,
         /// When the request's scan began.
         start_ms: Option<u64>,
+        /// See [`Tolerance::saves_request`].
+        saves_request: bool,
     },
 }
 
 impl AgeLimit {
     /// The limit of a client's reads that name none.
     pub fn of(login: &Login) -> Self {
-        Self::Named { freshness: Freshness::of(login), is_binding: login.consistency.asks_store, start_ms: None }
+        // Commands, jobs and the HTTP API often look at a file only to manage the cache.
+        let saves_request = !matches!(&*login.interface, "cli" | "job" | "http");
+        let is_binding = login.consistency.asks_store;
+        Self::Named { freshness: Freshness::of(login), is_binding, start_ms: None, saves_request }
     }
 
     /// The limit of a client's change. Its caller may wait for the store, or leave the change pending.
@@ -74,7 +84,20 @@ impl AgeLimit {
     pub fn within(self, freshness: Option<Freshness>, starts: &ScanStarts, now_ms: u64) -> Self {
         let Some(freshness @ Freshness { age_ms, start_id, .. }) = freshness else { return self };
         let start_ms = (start_id != 0).then(|| starts.earliest_ms(start_id, now_ms.saturating_sub(age_ms.into())));
-        Self::Named { freshness, is_binding: matches!(self, Self::Named { is_binding: true, .. }), start_ms }
+        let is_binding = matches!(self, Self::Named { is_binding: true, .. });
+        Self::Named { freshness, is_binding, start_ms, saves_request: self.saves_request() }
+    }
+
+    fn saves_request(self) -> bool {
+        matches!(self, Self::Named { saves_request: true, .. })
+    }
+
+    /// The same limit, for an answer that no program has asked for yet.
+    pub fn ahead(mut self) -> Self {
+        if let Self::Named { saves_request, .. } = &mut self {
+            *saves_request = false;
+        }
+        self
     }
 
     /// The same limit, if it also holds in a mount with a longer sync interval.
@@ -130,7 +153,7 @@ pub struct Tolerance {
     /// How long an answer that is fetched now serves the sender's later requests.
     pub lifetime_ms: u64,
     /// Whether a program has asked, which would have sent the store a request without the cache.
-    pub saves_request: bool,
+    pub(crate) saves_request: bool,
     pub(crate) trusts_missing: bool,
     pub(crate) is_scan: bool,
     /// Whether the request has chosen `since`, and not the mount.
@@ -172,16 +195,19 @@ impl Tolerance {
     #[inline]
     pub fn new(interval: SyncInterval, limit: AgeLimit, now_ms: u64) -> Self {
         let interval = match limit {
-            AgeLimit::Named { freshness, is_binding, start_ms }
+            AgeLimit::Named { freshness, is_binding, start_ms, saves_request }
                 if is_binding || interval == SyncInterval::Automatic =>
             {
-                return Self::of_named_limit(interval, (freshness, is_binding, start_ms), now_ms);
+                return Self {
+                    saves_request,
+                    ..Self::of_named_limit(interval, (freshness, is_binding, start_ms), now_ms)
+                };
             }
             AgeLimit::Named { .. } | AgeLimit::OfMount => interval,
             AgeLimit::Recent => SyncInterval::Millis(interval.outside_scans().as_ms().min(RECENT_MS)),
             AgeLimit::Zero => SyncInterval::Zero,
         };
-        Self::of_interval(interval, now_ms)
+        Self { saves_request: limit.saves_request(), ..Self::of_interval(interval, now_ms) }
     }
 
     #[inline]
@@ -238,6 +264,7 @@ mod tests {
                 freshness: Freshness { age_ms, scan_ms, ..Freshness::default() },
                 is_binding,
                 start_ms: None,
+                saves_request: true,
             };
             [Automatic, Zero, Millis(100), Infinite].map(|interval| Tolerance::new(interval, age_limit, 100_000).since)
         };

@@ -54,6 +54,13 @@ impl Bulk {
         to_python(py, listings.into_iter().map(|listed| listed.map(|found| found.0).map_err(|error| exception(&error))))
     }
 
+    /// The entries of a directory whose whole tree is about to be listed.
+    fn list_top(&self, py: Python<'_>, path: &str) -> PyResult<Vec<FileInfo>> {
+        let client = self.0.client(py)?;
+        let began = client.config().runtime.lease_time();
+        call(py, || client.list(path)?.in_walk(began, true).map(|entry| Ok(FileInfo::listed(path, entry?))).collect())
+    }
+
     /// Where each path is stored, by the URI of its mount. Stores on different servers can give the same answer.
     fn locate(&self, py: Python<'_>, paths: Vec<String>) -> PyResult<Vec<String>> {
         let client = self.0.client(py)?;

@@ -15,7 +15,7 @@ pub(crate) fn run(client: &Client, global: &GlobalArgs, args: &LsArgs) -> Result
     let mut out = BufWriter::new(io::stdout().lock());
     let paths = expand(client, global, &args.paths, Matches::for_command(args.recursive))?;
     let has_headings = !global.json && (args.recursive || paths.len() > 1);
-    super::for_each_found(client, &paths, |_, info| list(client, global, args, info, has_headings, &mut out))?;
+    super::for_each_found(client, &paths, |_, info| list(client, global, args, &info, has_headings, &mut out))?;
     out.flush()?;
     Ok(())
 }
@@ -24,20 +24,24 @@ fn list(
     client: &Client,
     global: &GlobalArgs,
     args: &LsArgs,
-    info: FileInfo,
+    info: &FileInfo,
     has_headings: bool,
     out: &mut impl Write,
 ) -> Result<(), CliError> {
     if info.kind == EntryKind::File || args.directory {
-        return print_entry(global, args, &info.path, &info, out);
+        return print_entry(global, args, &info.path, info, out);
     }
-    let mut pending = vec![info.path];
+    let began = client.config().runtime.lease_time();
+    let mut pending = vec![info.path.clone()];
     while let Some(dir) = pending.pop() {
         if has_headings {
             writeln!(out, "{}:", escape_unprintable(&dir))?;
         }
         let mut subdirectories = Vec::new();
         let mut listing = client.list_from(&dir, &args.after, args.limit)?;
+        if args.recursive {
+            listing = listing.in_walk(began, dir == info.path);
+        }
         for info in listing.by_ref() {
             let info = info?;
             let path = format!("{}/{}", dir.trim_end_matches('/'), info.path);

@@ -11,7 +11,7 @@ use super::Access;
 use crate::callers::Principal;
 use crate::namespace::resolve::{PathEntry, not_found};
 use crate::state::{AccessChange, Change, Credential, Mount, RealMode, State};
-use crate::view::AgeLimit;
+use crate::view::{AgeLimit, Likely};
 
 /// The most users, and the most tokens, in one page of a listing. A page fits into one RPC frame even with the longest
 /// names.
@@ -163,7 +163,7 @@ impl Access {
     }
 
     async fn prepare_acl(&self, path: &NamespacePath, change: &AclChange) -> Result<AccessChange, Failure> {
-        let resolved = self.resolver.resolve_existing_or_written(path, AgeLimit::Zero).await?;
+        let resolved = self.resolver.resolve_existing_or_written(path, AgeLimit::Zero, Likely::File).await?;
         let is_directory = matches!(resolved.entry, PathEntry::Directory { .. });
         if !is_directory && !change.default.set.is_empty() {
             return Err(Failure::new(

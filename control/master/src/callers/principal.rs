@@ -123,11 +123,6 @@ impl Principal {
         self.peer.login.interface == Interface::S3.name()
     }
 
-    /// Whether the caller is a command, a job or the HTTP API, which often look at a file only to manage the cache.
-    pub(crate) fn is_tool(&self) -> bool {
-        matches!(&*self.peer.login.interface, "cli" | "job" | "http")
-    }
-
     /// Whether the caller wants to be as consistent as the under-store, whatever the sync interval.
     pub(crate) fn asks_store(&self) -> bool {
         self.peer.login.consistency.asks_store

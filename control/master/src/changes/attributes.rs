@@ -6,7 +6,7 @@ use super::Settings;
 use crate::callers::Principal;
 use crate::namespace::resolve::{PathEntry, ResolvedPath};
 use crate::state::Change;
-use crate::view::AgeLimit;
+use crate::view::{AgeLimit, Likely};
 
 impl Settings {
     /// Validates a change of attributes before it is logged. The path must exist or be open for writing: Spark, for
@@ -22,7 +22,7 @@ impl Settings {
         // Only a modification time is tied to one version of the file. For other attributes it is enough to know that
         // the path exists.
         let age_limit = if attributes.modified.is_some() { age_limit } else { age_limit.for_directory() };
-        let resolved = self.resolver.resolve_existing_or_written(path, age_limit).await?;
+        let resolved = self.resolver.resolve_existing_or_written(path, age_limit, Likely::File).await?;
         self.resolver.learn_label(&resolved, path).await?;
         let is_default = |mode| principal.is_posix_mount() && self.shown_default_mode(&resolved, path) == Some(mode);
         let mut attributes = Box::new(attributes.clone());
@@ -71,7 +71,7 @@ impl Settings {
             );
             return Err(Failure::new(Status::PermissionDenied, message));
         }
-        let resolved = self.resolver.resolve_existing_or_written(path, age_limit.for_directory()).await?;
+        let resolved = self.resolver.resolve_existing_or_written(path, age_limit.for_directory(), Likely::File).await?;
         Ok(Change::SetExtendedAttribute { mount: resolved.mounted.id, change: Box::new(change.clone()) })
     }
 }

@@ -8,7 +8,7 @@ use citius_wire::{CacheRuleInfo, Failure, NamespacePath, Status};
 use super::Settings;
 use crate::namespace::resolve::PathEntry;
 use crate::state::Change;
-use crate::view::AgeLimit;
+use crate::view::{AgeLimit, Likely};
 
 impl Settings {
     pub(crate) async fn prepare_set_pinned(&self, path: &NamespacePath, is_pinned: bool) -> Result<Change, Failure> {
@@ -25,7 +25,7 @@ impl Settings {
     ) -> Result<Change, Failure> {
         if quota_bytes.is_some()
             && !matches!(
-                self.resolver.resolve_existing_or_written(path, AgeLimit::Zero).await?.entry,
+                self.resolver.resolve_existing_or_written(path, AgeLimit::Zero, Likely::File).await?.entry,
                 PathEntry::Directory { .. }
             )
         {

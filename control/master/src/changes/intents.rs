@@ -23,7 +23,7 @@ use citius_wire::{Failure, MountId, NamespacePath, Status};
 
 use super::Intents;
 use super::prepare::has_entries;
-use super::store_change::{ChangedScope, StoreChange, mkdir_all_missing};
+use super::store_change::{ChangedScope, KnownDirectories, StoreChange, mkdir_all_missing};
 use crate::callers::ESCAPE;
 use crate::failure;
 use crate::fault::FaultPoint;
@@ -36,7 +36,7 @@ use crate::stores::table::Mounted;
 use crate::view::{AgeLimit, Found, FoundFile, StoreWait};
 
 /// Limit for the under-store changes (intents) that one group of batched operations runs concurrently.
-const CONCURRENT_MAX: usize = 32;
+const CONCURRENT_MAX: usize = 64;
 /// A rename by copying logs the modification times of the copied files. One log command holds at most this many files.
 const COPIED_FILES_MAX: usize = 1000;
 /// The pauses before a store that did not answer is asked again.
@@ -56,6 +56,8 @@ pub(crate) struct Actor<'a> {
     pub(crate) user: Option<&'a str>,
     /// Whether a bucket gets no markers for the directories above the path, as an S3 client expects.
     pub(crate) changes_only_key: bool,
+    /// Whether it only cleans up a directory whose last key it has deleted.
+    pub(crate) prunes: bool,
 }
 
 /// Whether an intent has been attempted before.
@@ -63,6 +65,7 @@ pub(crate) struct Actor<'a> {
 enum Progress {
     New {
         changes_only_key: bool,
+        prunes: bool,
     },
     /// An earlier attempt may have carried out all or part of the intent.
     Interrupted,
@@ -103,8 +106,8 @@ impl Intents {
         let fences: Vec<Fence> = ids.iter().map(|_| self.leader.fence()).collect();
         let wait = StoreWait::begin();
         let attempts = join_bounded(ids.len(), CONCURRENT_MAX, |i| {
-            let Actor { user, changes_only_key } = actors[i];
-            act_for(user, self.execute(ids[i], Progress::New { changes_only_key }, &fences[i]))
+            let Actor { user, changes_only_key, prunes } = actors[i];
+            act_for(user, self.execute(ids[i], Progress::New { changes_only_key, prunes }, &fences[i]))
         })
         .await;
         drop(wait);
@@ -203,10 +206,25 @@ impl Intents {
         &self,
         store: &dyn UnderStore,
         path: &StorePath,
-        existing: Option<&StorePath>,
+        known: &KnownDirectories,
     ) -> citius_understore::Result<Vec<StorePath>> {
-        let made = self.leader.fence().run(mkdir_all_missing(store, path, existing)).await;
+        let made = self.leader.fence().run(mkdir_all_missing(store, path, known)).await;
         made.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() }))
+    }
+
+    /// The caller has just asked the store about `path` itself, if its marker could replace a file.
+    pub(super) fn known_directories(
+        &self,
+        mounted: &Mounted,
+        path: &NamespacePath,
+        limit: AgeLimit,
+    ) -> KnownDirectories {
+        let missing = self.resolver.view.missing_top(mounted, path).filter(|_| limit != AgeLimit::Zero);
+        let missing = missing.map(|top| if mounted.checks_new_directories() { top } else { mounted.relative(path) });
+        let top = missing.and_then(|top| mounted.namespace_path(top).ok()).unwrap_or_else(|| path.clone());
+        let has_parent = self.resolver.has_cached_parent(&top, limit);
+        let existing = mounted.store_path(&top).ok().and_then(|top| top.parent()).filter(|_| has_parent);
+        KnownDirectories { missing: missing.and_then(|top| StorePath::parse(top).ok()), existing }
     }
 
     /// Tells `fence` how long the previous leader's requests may still reach the under-store. That leader sent none
@@ -274,12 +292,20 @@ impl Intents {
             self.leader.state(|state| intent.action.paths().any(|path| state.pending().deferred(path).is_some()));
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing, is_flush };
         let mut copied = Vec::new();
-        let is_mkdir = matches!(intent.action, Action::Mkdir { parents: false, .. });
+        let is_mkdir = matches!(intent.action, Action::Mkdir { .. });
+        let known = match mounted.namespace_path(&intent.store_path) {
+            Ok(path) if is_mkdir || matches!(progress, Progress::New { prunes: true, .. }) => {
+                self.known_directories(&mounted, &path, AgeLimit::Recent)
+            }
+            _ => KnownDirectories::default(),
+        };
         let stamp = is_mkdir.then(|| self.resolver.view.begin_new_directory(&mounted, &intent.store_path)).flatten();
         let began = RenameStart { at_ms: self.leader.now_ms(), events: mounted.events.lock().count };
         let attempt = async {
             match progress {
-                Progress::New { changes_only_key } => return change.act(changes_only_key, &mut copied).await,
+                Progress::New { changes_only_key, .. } => {
+                    return change.act(changes_only_key, known, &mut copied).await;
+                }
                 Progress::Interrupted => {}
                 Progress::Inherited => self.expect_inherited_requests(fence, &*store),
             }

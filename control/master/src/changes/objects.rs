@@ -15,7 +15,7 @@ use crate::namespace::resolve::{PathEntry, ResolvedPath, not_a_directory, not_fo
 use crate::state::{AccessChange, Change, Credential, check_access_key};
 use crate::stores::keyring::is_encrypted;
 use crate::stores::table::Mounted;
-use crate::view::AgeLimit;
+use crate::view::{AgeLimit, Likely};
 
 impl Intents {
     /// Validates an S3-style object operation, and returns the change to append to the log. The caller must hold the
@@ -74,7 +74,11 @@ impl Intents {
         // Check for an open write before reading the file's version. Closing a write can replace the version without
         // taking the path lock, so the version is stable only if no write was open beforehand.
         let has_writer = self.leader.has_writer(&path);
-        let resolved = self.resolver.resolve_uncached(&path).await?;
+        let resolved = match operation {
+            ObjectOperation::DeleteFile(..) => self.resolver.resolve_uncached(&path).await?,
+            ObjectOperation::PruneDirectory(_) if let Some(missing) = self.resolver.assume_missing(&path) => missing,
+            _ => self.resolver.resolve_likely(&path, Likely::DirectoryOrNothing).await?,
+        };
         let bucket = bucket_of_keys(principal, &resolved.mounted);
         // A prefix has vanished with its last key. Deleting it all the same drops its permissions, its time and the
         // cached metadata.

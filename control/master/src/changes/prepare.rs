@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use citius_understore::{Bucket, Error as StoreError};
+use citius_understore::Error as StoreError;
 use citius_wire::{Attributes, EntryKind, Failure, FileKey, MountId, NamespacePath, Status, WriteType, shell_operand};
 use futures::StreamExt;
 use futures::future::join;
@@ -25,8 +25,8 @@ use crate::view::{AgeLimit, FoundFile, Likely, SeenFile};
 impl Intents {
     /// Validates a mkdir and returns the change to log.
     ///
-    /// With `parents`, an existing directory is not an error. The result is then `None` (nothing to do) if the path is
-    /// a mount point, the mount is read-only, or the user is not a superuser.
+    /// With `parents`, an existing directory is not an error, and the result is `None` (nothing to do). But a superuser
+    /// makes a directory in its store if so far only unpersisted files imply it.
     pub(crate) async fn prepare_mkdir(
         &self,
         principal: &Principal,
@@ -43,10 +43,14 @@ impl Intents {
         if !principal.is_s3_endpoint() {
             self.keep_directory(path, parents).await?;
         }
+        if parents && self.resolver.has_just_seen_directory(path, age_limit, batch_cache.arrived_ms) {
+            return Ok(None);
+        }
         // The cache may wrongly say that the path is free, and the directory marker could then replace another
         // program's object. So use the cache only if the path is checked again later: by a conditional write, or when a
         // deferred mkdir is applied to the bucket.
-        let assumed = match age_limit == AgeLimit::OfMount || self.checks_new_directories(path) {
+        let is_checked = self.leader.find_mount(path).is_ok_and(|mounted| mounted.checks_new_directories());
+        let assumed = match age_limit == AgeLimit::OfMount || is_checked {
             true => self.resolver.assume_new(path, age_limit, batch_cache).await,
             false => None,
         };
@@ -60,6 +64,7 @@ impl Intents {
             // The directory exists, so send no mkdir to the under-store. If the directory vanished just now, that mkdir
             // would recreate it, although the user's right to create it was not checked.
             PathEntry::Directory { is_mount, .. } if parents && (is_mount || !user.is_superuser()) => return Ok(None),
+            PathEntry::Directory { .. } if parents && self.resolver.is_only_in_store(path) => return Ok(None),
             PathEntry::Directory { .. } if parents => {}
             PathEntry::Directory { .. } | PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
                 return Err(Failure::new(Status::AlreadyExists, format!("{path} already exists")));
@@ -93,10 +98,6 @@ impl Intents {
         }
         let action = Action::Mkdir { path: path.to_string(), parents, attributes: attributes.cloned().map(Box::new) };
         Ok(Some(begin_intent(resolved.mounted.id, action, PriorVersions::default())))
-    }
-
-    fn checks_new_directories(&self, path: &NamespacePath) -> bool {
-        self.leader.find_mount(path).is_ok_and(|mounted| mounted.bucket().is_some_and(Bucket::checks_new_directories))
     }
 
     /// Validates a hard link before it is logged. Fails with `Unsupported` unless the file is persisted in a
@@ -140,7 +141,8 @@ impl Intents {
     ) -> Result<Change, Failure> {
         let must_ask = recursive || self.leader.state(|state| state.metadata().must_see_removal(path));
         let age_limit = if must_ask { AgeLimit::Zero } else { age_limit };
-        let resolved = self.resolver.resolve_existing_or_written(path, age_limit).await?;
+        let likely = if recursive { Likely::DirectoryOrNothing } else { Likely::File };
+        let resolved = self.resolver.resolve_existing_or_written(path, age_limit, likely).await?;
         seen.map_or(Ok(()), |seen| self.check_seen(&resolved, path, seen))?;
         self.prepare_delete_of(&resolved.seen_with(links), path, recursive, age_limit).await
     }
@@ -337,10 +339,13 @@ impl Intents {
         parents: Option<AgeLimit>,
         batch_cache: &BatchCache,
     ) -> Result<Vec<NamespacePath>, Failure> {
-        let age_limit = match (self.resolver.check_parent(path, directory, batch_cache).await, parents) {
-            (Err(failure), Some(age_limit)) if failure.status == Status::NotFound => age_limit,
-            (other, _) => return other.map(|()| Vec::new()),
+        let Some(age_limit) = parents else {
+            return self.resolver.check_parent(path, directory, batch_cache).await.map(|()| Vec::new());
         };
+        match self.resolver.find_parent(path, age_limit, batch_cache).await {
+            Err(failure) if failure.status == Status::NotFound => {}
+            found => return found.map(|()| Vec::new()),
+        }
         let Some(parent) = path.parent() else { return Ok(Vec::new()) };
         // Refuse if an ancestor of the path is an unpersisted file, which could never be persisted once a directory
         // took its place. The caller's path lock keeps such a file from appearing after this check.
@@ -368,9 +373,9 @@ impl Intents {
         let store_path = resolved.mounted.store_path(parent)?;
         let _recalled = Box::pin(self.leader.recall_for_path(parent)).await;
         let has_parent = self.resolver.has_cached_parent(parent, age_limit);
+        let known = self.known_directories(&resolved.mounted, parent, age_limit);
         let stamp = self.resolver.view.begin_new_directory(&resolved.mounted, store_path.as_str());
-        let existing = store_path.parent().filter(|_| has_parent);
-        let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, existing.as_ref()).await;
+        let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, &known).await;
         // In an object store, cache the new directory without a stat. Directories there have no modification time, so a
         // stat would tell nothing new.
         let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
@@ -399,7 +404,7 @@ impl Intents {
         let mut next = Some(deepest);
         while let Some(directory) = next {
             self.resolver.assume_parent(&directory, age_limit, batch_cache);
-            next = match self.resolver.check_parent(&directory, None, batch_cache).await {
+            next = match self.resolver.find_parent(&directory, age_limit, batch_cache).await {
                 Err(failure) if failure.status == Status::NotFound => directory.parent(),
                 checked => checked.map(|()| None)?,
             };

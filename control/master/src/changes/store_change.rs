@@ -22,6 +22,14 @@ pub(super) enum ChangedScope {
 
 pub(super) type StoreResult = citius_understore::Result<ChangedScope>;
 
+/// What the cache says about the directories at and above a path, which saves their stats.
+#[derive(Default)]
+pub(crate) struct KnownDirectories {
+    /// The highest one that has just been missing.
+    pub(super) missing: Option<StorePath>,
+    pub(super) existing: Option<StorePath>,
+}
+
 /// An intent (a logged mkdir, link, delete or rename), with the under-store in which to carry it out.
 #[derive(Clone, Copy)]
 pub(super) struct StoreChange<'a> {
@@ -41,7 +49,12 @@ pub(super) struct StoreChange<'a> {
 impl StoreChange<'_> {
     /// Carries out the intent for the first time, and puts the files that it has copied into `copied`. With
     /// `changes_only_key`, a bucket gets no markers for the directories above the path.
-    pub(super) async fn act(self, changes_only_key: bool, copied: &mut Vec<MovedFile>) -> StoreResult {
+    pub(super) async fn act(
+        self,
+        changes_only_key: bool,
+        mut known: KnownDirectories,
+        copied: &mut Vec<MovedFile>,
+    ) -> StoreResult {
         let Self { store, intent, at, to, may_be_missing, is_flush } = self;
         let token = |version: &Option<Vec<u8>>| version.as_deref().map(VersionToken::new).transpose();
         let seen = Seen { source: token(&intent.versions.source)?, target: token(&intent.versions.target)? };
@@ -54,14 +67,16 @@ impl StoreChange<'_> {
         let scope = if is_one_name { ChangedScope::Name } else { ChangedScope::Tree };
         let bucket_of_keys = store.bucket().filter(|_| changes_only_key);
         match &intent.action {
-            Action::Mkdir { parents: true, .. } if is_directory(store, at).await? => Ok(ChangedScope::Name),
-            Action::Mkdir { parents: true, .. } => {
-                mkdir_all_missing(store, at, bucket_of_keys.and(at.parent()).as_ref()).await.map(|_| ChangedScope::Name)
+            Action::Mkdir { parents: true, .. } if known.missing.is_none() && is_directory(store, at).await? => {
+                Ok(ChangedScope::Name)
             }
-            Action::Mkdir { .. } if is_flush => {
-                mkdir_all_missing(store, at, at.parent().as_ref()).await.map(|_| ChangedScope::Name)
+            Action::Mkdir { parents, .. } if *parents || is_flush => {
+                if bucket_of_keys.is_some() || !parents {
+                    known.existing = at.parent();
+                }
+                mkdir_all_missing(store, at, &known).await.map(|_| ChangedScope::Name)
             }
-            Action::Mkdir { parents: false, .. } => store.mkdir_missing(at).await.map(|()| ChangedScope::Name),
+            Action::Mkdir { .. } => store.mkdir_missing(at).await.map(|()| ChangedScope::Name),
             Action::Link { .. } => {
                 let token = seen.source.unwrap_or_else(VersionToken::empty);
                 store.link(at, &token, to).await.map(|()| ChangedScope::Name)
@@ -71,6 +86,7 @@ impl StoreChange<'_> {
             }
             Action::Delete { recursive, .. } => {
                 let deleted = match bucket_of_keys {
+                    Some(bucket) if known.missing.is_some() => bucket.forget_prefix(at).await,
                     Some(bucket) => bucket.delete_key(at, seen.source.as_ref()).await,
                     None => {
                         store.delete_seen(at, &seen, if *recursive { Depth::Recursive } else { Depth::Empty }).await
@@ -225,16 +241,16 @@ async fn find(store: &dyn UnderStore, path: &StorePath) -> citius_understore::Re
 }
 
 /// Creates a directory that was just found missing, and its missing parents, and returns those that were created.
-/// Idempotent; a failure leaves at most some empty directories. `existing` is an ancestor that need not be created.
+/// Idempotent; a failure leaves at most some empty directories.
 pub(super) async fn mkdir_all_missing(
     store: &dyn UnderStore,
     path: &StorePath,
-    existing: Option<&StorePath>,
+    known: &KnownDirectories,
 ) -> citius_understore::Result<Vec<StorePath>> {
     let mut missing = vec![path.clone()];
     while let Some(parent) = missing.last().and_then(StorePath::parent)
-        && existing != Some(&parent)
-        && !is_directory(store, &parent).await?
+        && known.existing.as_ref() != Some(&parent)
+        && (known.missing.as_ref().is_some_and(|top| top.contains(&parent)) || !is_directory(store, &parent).await?)
     {
         missing.push(parent);
     }
@@ -342,9 +358,15 @@ mod tests {
         let (at, to) = paths(&intent);
         let change =
             StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false, is_flush: false };
-        assert!(matches!(change.act(false, &mut Vec::new()).await, Err(StoreError::NotFound { .. })));
+        assert!(matches!(
+            change.act(false, KnownDirectories::default(), &mut Vec::new()).await,
+            Err(StoreError::NotFound { .. })
+        ));
         assert_eq!(
-            StoreChange { may_be_missing: true, ..change }.act(false, &mut Vec::new()).await.unwrap(),
+            StoreChange { may_be_missing: true, ..change }
+                .act(false, KnownDirectories::default(), &mut Vec::new())
+                .await
+                .unwrap(),
             ChangedScope::Tree
         );
     }
@@ -360,7 +382,7 @@ mod tests {
             let store = bucket.mount("");
             let (at, to) = paths(&intent);
             StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: true, is_flush: false }
-                .act(false, &mut Vec::new())
+                .act(false, KnownDirectories::default(), &mut Vec::new())
                 .await
                 .unwrap();
             assert_eq!(bucket.all_keys(), ["from"]);
@@ -379,7 +401,10 @@ mod tests {
         let (at, to) = paths(&intent);
         let change =
             StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing: false, is_flush: false };
-        assert!(matches!(change.act(false, &mut Vec::new()).await, Err(StoreError::AlreadyExists { .. })));
+        assert!(matches!(
+            change.act(false, KnownDirectories::default(), &mut Vec::new()).await,
+            Err(StoreError::AlreadyExists { .. })
+        ));
         assert_eq!(["from/f", "to/f"].map(|key| bucket.object(key).unwrap()), ["ours", "theirs"]);
     }
 

@@ -69,7 +69,7 @@ impl Flusher {
             return Ok(());
         };
         let store = mounted.store()?;
-        let made = self.intents.make_missing_directory(&**store, &parent, None).await;
+        let made = self.intents.make_missing_directory(&**store, &parent, &Default::default()).await;
         let made = made.map_err(|error| failure::of_store("writing", &error, &path))?;
         for directory in &made {
             if let Err(failure) = self.restore_rights(&mounted, directory).await {

@@ -12,7 +12,7 @@ use crate::failure;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found};
 use crate::state::{Change, JobChange};
 use crate::stores::table::Mounted;
-use crate::view::{AgeLimit, FoundFile};
+use crate::view::{AgeLimit, FoundFile, Likely};
 
 /// Limits for the parallelism and the timeout of a job. For a load job, the parallelism is the number of blocks in
 /// flight. For other jobs it is a number of worker threads, so its limit is lower.
@@ -106,7 +106,11 @@ impl Jobs {
             (PathEntry::Missing, _) => Err(not_found(from)),
             (_, PathEntry::Missing) => {
                 self.resolver
-                    .resolve_existing_or_written(&to.parent().unwrap_or_else(NamespacePath::root), AgeLimit::Zero)
+                    .resolve_existing_or_written(
+                        &to.parent().unwrap_or_else(NamespacePath::root),
+                        AgeLimit::Zero,
+                        Likely::DirectoryOrNothing,
+                    )
                     .await?;
                 check_no_inner_link(&source.mounted, from).await
             }

@@ -6,14 +6,16 @@
 
 use std::sync::Arc;
 
-use citius_wire::{NamespacePath, Status};
+use citius_wire::{Failure, NamespacePath, Status, is_in_staging_directory};
+use futures::FutureExt;
+use futures::future::try_join;
 
 use super::Resolver;
 use super::batch_cache::BatchCache;
-use super::resolve::ResolvedPath;
+use super::resolve::{ResolvedPath, not_found};
 use crate::state::Overlay;
 use crate::stores::table::Mounted;
-use crate::view::{AgeLimit, Found};
+use crate::view::{AgeLimit, Found, Since};
 
 impl Resolver {
     /// Asks the metadata cache what is at a path that the caller wants to create. Lists the parent directory first if
@@ -34,17 +36,57 @@ impl Resolver {
         {
             return None;
         }
-        if self.view.cache.directory_seen_ms(mounted.id, store_path).is_none()
-            && let Err(failure) = self.check_parent(path, None, batch_cache).await
-        {
-            // If the parent is missing, so is the path. Skip the listing, which takes three requests for a missing
-            // directory.
-            let is_free = failure.status == Status::NotFound && mounted.accepts(path);
-            return is_free.then_some(ResolvedPath::cached(mounted, Found::Nothing));
-        }
-        let found = self.view.assume_new(&mounted.source, path, age_limit).await;
+        let is_seen = self.view.cache.directory_seen_ms(mounted.id, store_path).is_some();
+        let parent = async { if is_seen { Ok(()) } else { self.find_parent(path, age_limit, batch_cache).await } };
+        let listed = self.view.assume_new(&mounted.source, path, age_limit).map(Ok);
+        let found = match Box::pin(try_join(parent, listed)).await {
+            Ok(((), found)) => found,
+            // If the parent is missing, so is the path.
+            Err(failure) => (failure.status == Status::NotFound && mounted.accepts(path)).then_some(Found::Nothing),
+        };
         self.assume_parent(path, age_limit, batch_cache);
         Some(ResolvedPath::cached(mounted, found?))
+    }
+
+    /// Like [`Self::check_parent`], but the cache may say that the parent has just been missing. No change may be refused
+    /// for that, and no marker may replace a file that has come since.
+    pub(crate) async fn find_parent(
+        &self,
+        path: &NamespacePath,
+        age_limit: AgeLimit,
+        batch_cache: &BatchCache,
+    ) -> Result<(), Failure> {
+        if let Some(parent) = path.parent().filter(|parent| batch_cache.known_directory(parent.as_str()).is_none())
+            && let Some(mounted) = self.bucket_deciding(&parent, age_limit)
+            && (batch_cache.is_of_keys || mounted.checks_new_directories())
+            // There one listing answers for the directories of all tasks.
+            && !is_in_staging_directory(mounted.relative(&parent))
+            && !self.leader.state(|state| state.metadata().is_awaited_directory(&parent))
+        {
+            match Box::pin(self.view.find_directory(&mounted.source, &parent)).await? {
+                Found::Nothing => return Err(not_found(&parent)),
+                Found::Directory { .. } => batch_cache.assume_directory(parent.as_str()),
+                Found::File(_) => {}
+            }
+        }
+        self.check_parent(path, None, batch_cache).await
+    }
+
+    /// Whether a remote store has just had a directory at a path. An answer that is newer than the caller's request will do at
+    /// any limit, so the callers that queue for the lock of one path share it.
+    pub(crate) fn has_just_seen_directory(&self, path: &NamespacePath, age_limit: AgeLimit, arrived_ms: u64) -> bool {
+        let Ok(mounted) = self.leader.find_mount(path) else { return false };
+        let limit = if age_limit == AgeLimit::Zero { age_limit } else { AgeLimit::Recent };
+        let since = self.view.tolerance(&mounted, limit).since.min(Since::after(arrived_ms));
+        mounted.is_remote()
+            && self.is_only_in_store(path)
+            && matches!(self.view.cache.fresh(mounted.id, mounted.relative(path), since), Some(Found::Directory { .. }))
+    }
+
+    /// Returns a path as missing, if it has just been so.
+    pub(crate) fn assume_missing(&self, path: &NamespacePath) -> Option<ResolvedPath> {
+        let mounted = self.bucket_deciding(path, AgeLimit::Recent)?;
+        self.view.missing_top(&mounted, path).map(|_| ResolvedPath::cached(mounted, Found::Nothing))
     }
 
     /// Returns the cached file or directory at a path that the caller wants to change.
@@ -111,7 +153,7 @@ impl Resolver {
 
     /// Whether the under-store alone determines what is at `path`: the replicated state has no entry there, and no
     /// change of the path is in progress.
-    pub(super) fn is_only_in_store(&self, path: &NamespacePath) -> bool {
+    pub(crate) fn is_only_in_store(&self, path: &NamespacePath) -> bool {
         self.leader.state(|state| {
             state.tree().resolve(path).is_ok_and(|found| found.overlay == Overlay::None && !found.is_changing)
         })

@@ -31,12 +31,23 @@ pub(crate) struct BatchCache {
     keys: Mutex<Vec<[u8; 16]>>,
     key_prefix: KeyPrefix,
     operations_count: usize,
+    /// Whether the group is that of an S3 endpoint, for which no parents are made in a bucket.
+    pub(crate) is_of_keys: bool,
+    /// When the group began to wait for its locks.
+    pub(crate) arrived_ms: u64,
 }
 
 impl BatchCache {
     /// Empty caches for a group of `operations_count` operations.
     pub(crate) fn new(operations_count: usize, key_prefix: KeyPrefix) -> Self {
-        Self { directories: Mutex::default(), keys: Mutex::default(), key_prefix, operations_count }
+        Self {
+            directories: Mutex::default(),
+            keys: Mutex::default(),
+            key_prefix,
+            operations_count,
+            is_of_keys: false,
+            arrived_ms: u64::MAX,
+        }
     }
 
     /// The directory, if its lookup has ended.

@@ -23,7 +23,7 @@ use crate::callers::{Links, Principal, check_followed, denied, may_be_guarded};
 use crate::failure;
 use crate::state::{Overlay, Presence, Resolution, State, Stores};
 use crate::stores::table::Mounted;
-use crate::view::{AgeLimit, Found, FoundFile, ScanStarts, SyncInterval, Tolerance};
+use crate::view::{AgeLimit, Found, FoundFile, Likely, ScanStarts, SyncInterval, Tolerance};
 
 /// The placeholder user name in every read capability. Workers do not need the real user, because the master has
 /// checked the rights.
@@ -35,36 +35,24 @@ pub(crate) const INLINE_OPERATIONS_MAX: usize = 64;
 type ArchivedBatch = <citius_wire::Batch as rkyv::Archive>::Archived;
 type ArchivedOperation = <Operation as rkyv::Archive>::Archived;
 
-/// On whose behalf a file is opened.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Opener {
-    Program,
-    /// See [`Principal::is_tool`].
-    Tool,
-    /// A client that expects a program to open the file.
-    Prefetch,
-}
-
 /// The properties of a read that decide what it may get from the cache.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadTerms {
     links: Links,
     age_limit: AgeLimit,
     now_ms: u64,
-    opener: Opener,
+    /// Whether a client only expects a program to open the file.
+    is_ahead: bool,
 }
 
 impl ReadTerms {
     pub(crate) fn of(principal: &Principal, now_ms: u64) -> Self {
-        let opener = if principal.is_tool() { Opener::Tool } else { Opener::Program };
-        Self { links: Links::of(principal), age_limit: principal.age_limit, now_ms, opener }
+        Self { links: Links::of(principal), age_limit: principal.age_limit, now_ms, is_ahead: false }
     }
 
     #[inline]
     pub(super) fn tolerance(self, interval: SyncInterval) -> Tolerance {
-        let mut tolerance = Tolerance::new(interval, self.age_limit, self.now_ms);
-        tolerance.saves_request = self.opener == Opener::Program;
-        tolerance
+        Tolerance::new(interval, self.age_limit, self.now_ms)
     }
 }
 
@@ -173,7 +161,7 @@ impl Reader {
     /// Answers a `stat`. It may wait for an under-store.
     pub(crate) async fn stat(&self, principal: &Principal, path: &str, now_ms: u64) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
-        let resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
+        let resolved = self.resolver.resolve_for(Some((principal, Likely::Either)), &path, now_ms).await?;
         self.resolver.learn_label_for(Links::of(principal), &resolved, &path).await?;
         Ok(Outcome::Info(self.resolved_info(&resolved, &path, Links::of(principal))?))
     }
@@ -189,7 +177,7 @@ impl Reader {
     ) -> Result<Outcome, Failure> {
         let path = NamespacePath::parse(path)?;
         self.leader.check_not_closing(principal.client, &path)?;
-        let mut resolved = self.resolver.resolve_for(Some(principal), &path, now_ms).await?;
+        let mut resolved = self.resolver.resolve_for(Some((principal, Likely::File)), &path, now_ms).await?;
         if matches!(&resolved.entry, PathEntry::StoredFile(file) if Some(file.version) == stale) {
             let found = self.resolver.stat_uncached(&resolved.mounted, &path).await?;
             resolved = ResolvedPath::current(resolved.mounted, found.into());
@@ -357,7 +345,7 @@ impl Reader {
     /// Answers an `open` without waiting. Returns `None` while a rename has locked the path, or another change of it is
     /// in progress.
     fn try_open(&self, path: &str, asker: ReadTerms) -> Option<Result<Outcome, Failure>> {
-        let ReadTerms { links, now_ms, opener, .. } = asker;
+        let ReadTerms { links, now_ms, is_ahead, .. } = asker;
         let answer = || {
             let path = NamespacePath::parse(path)?;
             if !self.leader.closers(&path).is_empty() || !self.resolver.locks.is_readable(path.as_str()) {
@@ -365,7 +353,7 @@ impl Reader {
             }
             let answer = self.resolver.query_state(&path)?;
             let Some(resolved) = self.resolver.try_resolve(&path, answer, asker)? else { return Ok(None) };
-            if opener == Opener::Prefetch && !matches!(resolved.entry, PathEntry::StoredFile(_)) {
+            if is_ahead && !matches!(resolved.entry, PathEntry::StoredFile(_)) {
                 return Ok(None);
             }
             let checked = self.checked_info(&resolved, &path, links);
@@ -387,7 +375,7 @@ impl Reader {
     }
 
     pub(crate) fn open_if_cached(&self, path: &str, asker: ReadTerms) -> Result<Outcome, Failure> {
-        let asker = ReadTerms { opener: Opener::Prefetch, ..asker };
+        let asker = ReadTerms { age_limit: asker.age_limit.ahead(), is_ahead: true, ..asker };
         let opened = if self.leader.config.audits_opens { None } else { self.try_open(path, asker) };
         opened.unwrap_or(Ok(Outcome::Done))
     }

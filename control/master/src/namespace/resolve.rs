@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use citius_understore::VersionToken;
 use citius_wire::{Failure, FileKey, MountId, NamespacePath, OwnAttributes, Status, shell_operand};
+use futures::future::{OptionFuture, join};
 
 use super::Resolver;
 use super::batch_cache::{BatchCache, Directory};
@@ -194,13 +195,14 @@ impl Resolver {
         self.resolve_for(None, path, self.leader.now_ms()).await
     }
 
-    /// Resolves a path for a client, or else for the master itself.
+    /// Resolves a path for a client, with a guess at what it wants, or else for the master itself.
     pub(crate) async fn resolve_for(
         &self,
-        reader: Option<&Principal>,
+        reader: Option<(&Principal, Likely)>,
         path: &NamespacePath,
         now_ms: u64,
     ) -> Result<ResolvedPath, Failure> {
+        let (reader, wanted) = reader.map_or((None, Likely::File), |(reader, wanted)| (Some(reader), wanted));
         self.wait_for_locks(path, self.locks.wait_until_readable(path.as_str())).await?;
         let StateAnswer { mount: id, entry, is_changing } = self.query_state(path)?;
         let mounted = self.leader.stores.find(id)?;
@@ -210,15 +212,14 @@ impl Resolver {
         let asks_store = reader.is_some_and(Principal::asks_store);
         let reader = reader.filter(|_| !is_changing);
         let own_limit = if is_changing { AgeLimit::Zero } else { AgeLimit::OfMount };
-        let mut tolerance = Tolerance::new(mounted.interval, reader.map_or(own_limit, |it| it.age_limit), now_ms);
-        tolerance.saves_request = reader.is_some_and(|reader| !reader.is_tool());
+        let tolerance = Tolerance::new(mounted.interval, reader.map_or(own_limit, |it| it.age_limit), now_ms);
         let immutable = reader.map(|reader| &reader.peer.login.consistency.immutable);
         if let Some(found) = self.view.cached(&mounted, path, &tolerance, immutable) {
             return Ok(ResolvedPath::cached(mounted, found));
         }
         let is_from_cache = tolerance.since != Since::NEVER;
         if asks_store && !is_from_cache {
-            let found = Box::pin(self.stat_likely(&mounted, path, self.view.likely(&mounted, path))).await?;
+            let found = Box::pin(self.stat_likely(&mounted, path, self.view.likely(&mounted, path, wanted))).await?;
             return Ok(ResolvedPath::current(mounted, self.overlaid(path, found)?));
         }
         let habits = reader.map(|reader| Habits {
@@ -226,7 +227,7 @@ impl Resolver {
             looks_before_creating: reader.is_posix_mount(),
             writes_behind: reader.peer.login.is_async_through,
         });
-        if let Some(found) = self.view.fetch(&mounted.source, path, tolerance, habits).await {
+        if let Some(found) = self.view.fetch(&mounted.source, path, tolerance, (habits, wanted)).await {
             return Ok(ResolvedPath { mounted, entry: self.overlaid(path, found?)?, is_from_cache });
         }
         // The file may have been changed through Citius during the wait.
@@ -276,12 +277,13 @@ impl Resolver {
         &self,
         path: &NamespacePath,
         age_limit: AgeLimit,
+        likely: Likely,
     ) -> Result<ResolvedPath, Failure> {
         if let Some(resolved) = self.assume_existing(path, age_limit).await {
             return Ok(resolved);
         }
         let has_writer = self.leader.has_writer(path);
-        match self.resolve_uncached(path).await? {
+        match self.resolve_likely(path, likely).await? {
             ResolvedPath { entry: PathEntry::Missing, .. } if !has_writer => Err(not_found(path)),
             resolved => Ok(resolved),
         }
@@ -316,7 +318,13 @@ impl Resolver {
                 drop(Box::pin(self.leader.recall_for_path(path)).await);
                 found
             }
-            None => self.stat_likely(&mounted, path, Likely::DirectoryOrNothing).await?,
+            // A new name needs its parent next.
+            None => {
+                let last = self.view.cache.last(mounted.id, mounted.relative(path));
+                let is_new = mounted.is_listed_object_store() && last.is_none_or(|last| last == Found::Nothing);
+                let parent = OptionFuture::from(is_new.then(|| self.parent_directory(path, batch_cache)));
+                Box::pin(join(self.stat_likely(&mounted, path, Likely::DirectoryOrNothing), parent)).await.0?
+            }
         };
         Ok((ResolvedPath::current(mounted, found.into()), directory))
     }

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use citius_understore::act_for;
 use citius_wire::{
-    Batch, BatchReply, Edit, Failure, NameChange, NamespacePath, Operation, Outcome, Serial, Status, WriteType,
+    Batch, BatchReply, Edit, Failure, NameChange, NamespacePath, ObjectOperation, Operation, Outcome, Serial, Status,
+    WriteType,
 };
 use futures::future::BoxFuture;
 use hashbrown::{HashMap, HashSet};
@@ -36,7 +37,7 @@ use crate::writes::writing::CreateOptions;
 /// Largest number of operations in a group.
 const GROUP_OPERATIONS_MAX: usize = 1024;
 /// Limit for the operations of one group that wait for under-stores at the same time.
-const CONCURRENT_MAX: usize = 32;
+const CONCURRENT_MAX: usize = 64;
 
 /// An operation of a batch.
 struct Item<'a> {
@@ -74,7 +75,9 @@ impl<'a> Item<'a> {
 
     fn actor<'u>(&self, user: Option<&'u str>) -> Actor<'u> {
         let names_key = matches!(self.operation, Operation::Mkdir { .. } | Operation::Object(_));
-        Actor { user, changes_only_key: names_key && self.principal.is_s3_endpoint() }
+        let prunes =
+            matches!(&self.operation, Operation::Object(it) if matches!(**it, ObjectOperation::PruneDirectory(_)));
+        Actor { user, changes_only_key: names_key && self.principal.is_s3_endpoint(), prunes }
     }
 }
 
@@ -216,6 +219,8 @@ impl Service {
     async fn execute_changes(&self, group: &[Item<'_>]) -> Outcomes {
         let lock_requests: Vec<&LockRequest> =
             group.iter().filter_map(|item| item.description.locks.as_ref().ok()).flatten().collect();
+        let mut batch_cache = BatchCache::new(group.len(), self.leader.key_prefix());
+        (batch_cache.is_of_keys, batch_cache.arrived_ms) = (group[0].principal.is_s3_endpoint(), self.leader.now_ms());
         let guard = match (self.resolver.locks.lock_if_free(&lock_requests), group) {
             (Some(guard), _) => guard,
             (None, [_]) => {
@@ -233,7 +238,6 @@ impl Service {
         let guard = Arc::new(guard);
         // Validate the operations, or replay the recorded replies of retried ones. The path locks are held, so an
         // earlier attempt at the same operation has ended by now.
-        let batch_cache = BatchCache::new(group.len(), self.leader.key_prefix());
         let users: Vec<_> =
             group.iter().map(|item| self.access.user_to_act_for(item.principal, &item.operation)).collect();
         let prepare = |i: usize| act_for(users[i].as_deref(), self.prepare_or_replay(&group[i], &batch_cache));

@@ -79,7 +79,8 @@ pub(super) struct Directory {
     /// The start time of a listing whose first page may still arrive.
     begun_ms: Option<u64>,
     /// Whether the last stat of an entry in this directory found no file: the name was missing, or was a subdirectory.
-    pub(super) has_missed_file: bool,
+    /// `None` before the first stat.
+    pub(super) has_missed_file: Option<bool>,
     /// When the directory was last listed to serve reads, rather than only to validate a change.
     pub(super) read_ms: Option<u64>,
     /// Creates, renames and deletes may start a listing of this directory to check their paths. This field limits the
@@ -240,6 +241,12 @@ impl Directory {
     pub(super) fn gap_at(&self, name: &str) -> (&str, Option<u64>) {
         let last = self.names.range::<str, _>((Unbounded, Included(name))).next_back();
         last.map(|(name, entry)| (&**name, entry.gap_ms)).expect("the empty name is the first")
+    }
+
+    /// A known name at or beside this one.
+    pub(super) fn name_near(&self, name: &str) -> Option<&str> {
+        let before = Some(self.gap_at(name).0).filter(|before| !before.is_empty());
+        before.or_else(|| Some(self.names_after(name).next()?.0))
     }
 
     /// Whether the directory was listed completely and fits into one page.

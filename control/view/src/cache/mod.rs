@@ -179,10 +179,14 @@ impl MetadataCache {
 
     /// The cached metadata of a file that never changes, however old. Such a file can still be deleted, so this returns
     /// `None` if a later listing has lacked it.
-    pub(crate) fn immutable_file(&self, mount: MountId, path: &str) -> Option<Found> {
+    pub(crate) fn immutable_file(&self, mount: MountId, path: &str, asker: &Tolerance) -> Option<Found> {
         let missing_ms = self.directories.lock().missing_since(mount, path);
         let (key, mut shard) = self.locate(mount, path);
-        shard.hit(&key, true, |entry| entry.found.file().is_some() && missing_ms < Some(entry.requested_ms)).cloned()
+        shard
+            .hit(&key, asker.saves_request, |entry| {
+                entry.found.file().is_some() && missing_ms < Some(entry.requested_ms)
+            })
+            .cloned()
     }
 
     /// Returns the newer of a path's entry and a listing that lacks the path, with the time of its request.
@@ -264,7 +268,8 @@ impl MetadataCache {
     /// Like [`Self::keep`], for a stat in a remote store. Its result is the guess for the next name in the directory.
     pub(crate) fn keep_stat(&self, stamp: FetchStamp, mount: MountId, path: &str, found: Found) {
         // `follow` also creates the parent directory's record if there is none, so that `keep` can add the name to it.
-        self.directories.lock().follow(&(mount, split(path).0.to_owned())).has_missed_file = found.file().is_none();
+        self.directories.lock().follow(&(mount, split(path).0.to_owned())).has_missed_file =
+            Some(found.file().is_none());
         self.keep(stamp, mount, path, found);
     }
 
@@ -280,7 +285,7 @@ impl MetadataCache {
         if asker.since != Since::NEVER && self.last(mount, path).is_none_or(|last| asker.trusts(&last)) {
             // If this caller joins a running fetch, the answer is as old as the start of that fetch.
             let own = self.fetch_stamp(mount, path, asker.now_ms);
-            let (stamp, shared, has_joined) = self.join_or_start(own, (mount, path), asker.since, &fetch);
+            let (stamp, shared, has_joined) = self.join_or_start(own, (mount, path), asker, &fetch);
             let answer = shared.await;
             let (key, mut shard) = self.locate(mount, path);
             shard.remove_finished_fetch(&key);
@@ -303,16 +308,17 @@ impl MetadataCache {
         &self,
         stamp: FetchStamp,
         (mount, path): (MountId, &str),
-        since: Since,
+        asker: &Tolerance,
         fetch: impl FnOnce() -> F,
     ) -> (FetchStamp, Shared<Fetch>, bool) {
         let (key, mut shard) = self.locate(mount, path);
         let running = shard.in_flight.get(&key as &dyn KeyParts);
-        let same = running
-            .filter(|InFlight { stamp: running, .. }| running.changes == stamp.changes && since.accepts(running.at_ms));
+        let same = running.filter(|InFlight { stamp: running, .. }| {
+            running.changes == stamp.changes && asker.since.accepts(running.at_ms)
+        });
         if let Some((stamp, fetch)) = same.and_then(|running| Some((running.stamp, running.fetch.upgrade()?))) {
             self.joined.fetch_add(1, Relaxed);
-            *shard.saved_requests.entry(mount).or_default() += 1;
+            *shard.saved_requests.entry(mount).or_default() += u64::from(asker.saves_request);
             return (stamp, fetch, true);
         }
         self.misses.fetch_add(1, Relaxed);

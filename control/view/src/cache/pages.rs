@@ -227,11 +227,32 @@ impl MetadataCache {
         self.directories.lock().get(mount, parent)?.gap_at(name).1
     }
 
-    /// When the directory of a path was last known to exist.
+    /// When the directory of a path was last known to exist: from its own stat, its listing, or a stat of an entry.
     pub fn directory_seen_ms(&self, mount: MountId, path: &str) -> Option<u64> {
-        let own =
-            self.last_with_time(mount, split(path).0).filter(|(found, _)| matches!(found, Found::Directory { .. }));
-        own.map(|(_, at_ms)| at_ms).max(self.listed_around_ms(mount, path))
+        let (parent, name) = split(path);
+        let entry_seen_ms = || {
+            let near = join(parent, self.directories.lock().get(mount, parent)?.name_near(name)?);
+            self.fresh(mount, &near, Since::EVER).filter(|found| *found != Found::Nothing)?;
+            Some(self.last_with_time(mount, &near)?.1)
+        };
+        let seen_ms = match self.last_with_time(mount, parent) {
+            Some((Found::Directory { .. }, at_ms)) => Some(at_ms),
+            Some((Found::File(_), _)) => None,
+            Some((Found::Nothing, missing_ms)) => entry_seen_ms().filter(|seen_ms| *seen_ms > missing_ms),
+            None => entry_seen_ms(),
+        };
+        seen_ms.max(self.listed_around_ms(mount, path))
+    }
+
+    /// The paths at and above `path` that were missing when last seen, from the lowest up, with those times. Nothing was below
+    /// them either. Ends at a path that is known to exist.
+    pub(crate) fn missing_ancestors<'a>(&self, mount: MountId, path: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
+        let upwards = std::iter::successors(Some(path), |path| Some(split(path).0)).take_while(|path| !path.is_empty());
+        let missing_ms = move |path| match self.last_with_time(mount, path) {
+            Some((found, _)) if found != Found::Nothing => None,
+            own => Some(own.map(|(_, at_ms)| at_ms).max(self.missing_since(mount, path)).map(|at_ms| (path, at_ms))),
+        };
+        upwards.map_while(missing_ms).flatten()
     }
 
     /// Whether a directory was listed within the sync interval to serve reads, rather than only to validate a change.
@@ -271,10 +292,7 @@ impl MetadataCache {
         path: &str,
         interval: SyncInterval,
     ) -> Option<ListingStamp> {
-        let missing_ms = || {
-            let own = self.last_with_time(mount, path).filter(|(found, _)| *found == Found::Nothing);
-            own.map(|(_, ms)| ms).max(self.missing_since(mount, path))
-        };
+        let missing_ms = || self.missing_ancestors(mount, path).map(|(_, at_ms)| at_ms).max();
         let stamp = self.begin_listing(mount, path, interval, missing_ms()?);
         missing_ms().map(|_| stamp)
     }
@@ -290,7 +308,17 @@ impl MetadataCache {
     /// Returns false if the last stat in the parent of `path` found no file. A program that probes for missing names
     /// usually continues to do so.
     pub(crate) fn has_found_file_beside(&self, mount: MountId, path: &str) -> bool {
-        self.directories.lock().get(mount, split(path).0).is_none_or(|directory| !directory.has_missed_file)
+        self.directories
+            .lock()
+            .get(mount, split(path).0)
+            .is_none_or(|directory| directory.has_missed_file != Some(true))
+    }
+
+    /// Whether the stat that is about to be sent for `path` is the first in its directory.
+    pub(crate) fn claim_first_stat(&self, mount: MountId, path: &str) -> bool {
+        let mut directories = self.directories.lock();
+        let last = &mut directories.follow(&(mount, split(path).0.to_owned())).has_missed_file;
+        std::mem::replace(last, last.or(Some(false))).is_none()
     }
 
     /// The name after which a listing must begin to cover a path.
@@ -298,7 +326,11 @@ impl MetadataCache {
         let (parent, name) = split(path);
         let mut directories = self.directories.lock();
         let large = directories.get(mount, parent).filter(|directory| !directory.fits_one_page());
-        large.map_or("", |directory| directory.gap_at(name).0).to_owned()
+        let Some(large) = large else { return String::new() };
+        let (before, is_unlisted) = (large.gap_at(name).0, large.gap_at("").1.is_none());
+        // A listing that begins after a directory takes another request, to see whether a file hides that directory.
+        let is_directory = || matches!(self.last(mount, &join(parent, before)), Some(Found::Directory { .. }));
+        if is_unlisted && is_directory() { String::new() } else { before.to_owned() }
     }
 }
 

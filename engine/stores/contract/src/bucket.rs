@@ -91,6 +91,13 @@ pub trait Bucket: Send + Sync {
     /// therefore vanish.
     async fn delete_key(&self, path: &StorePath, version: Option<&VersionToken>) -> Result<()>;
 
+    /// Removes what some servers keep of a prefix after its last key is gone. The caller has just found it missing.
+    async fn forget_prefix(&self, dir: &StorePath) -> Result<()>;
+
+    /// Like [`UnderStore::stat`](crate::UnderStore::stat), for a path that is as likely to be a directory as a file.
+    /// It asks for both at once, which costs two requests and one round trip.
+    async fn stat_both_ways(&self, path: &StorePath) -> Result<Stat>;
+
     /// The metadata of one version of an object. Tags are included only if the store reports a tag count in its HEAD
     /// response.
     ///

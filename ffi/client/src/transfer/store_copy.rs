@@ -3,6 +3,7 @@
 use super::copy::CopyTarget;
 use crate::client::AsyncClient;
 use crate::error::Error;
+use crate::freshness::{Asker, SECOND};
 use crate::paths::parse_path;
 use crate::read::file::AsyncFile;
 use crate::read::version::Version;
@@ -93,8 +94,11 @@ impl AsyncClient {
     /// the copy creates it. The result is then the mount of its nearest existing ancestor.
     #[boxed]
     async fn mount_around(&self, mut directory: NamespacePath, is_created: bool) -> Option<MountId> {
+        // The S3 endpoint would otherwise ask the store for each copy into a new directory.
+        let now = self.0.config.runtime.lease_time();
+        let asker = Asker::Since(now.checked_sub(SECOND).unwrap_or(now));
         loop {
-            match self.stat(directory.as_str()).await {
+            match asker.run(Box::pin(self.stat(directory.as_str()))).await {
                 Err(error) if is_created && error.status() == Status::NotFound => directory = directory.parent()?,
                 found => return found.ok().map(|info| info.mount),
             }

@@ -35,13 +35,14 @@ def checked(results: list[Any], *tolerated: type[OSError]) -> list[Any]:
 
 
 class Search:
-    """The listings of one glob, which fsspec asks for one by one. `prefixes` has what the names begin with, by their depth.
+    """The listings of one glob or find, which fsspec asks for one by one. `prefixes` has what the names begin with, by their
+    depth. `top` is the first directory, if all below it will be listed too.
 
     The master lists ahead for a walk of whole directories, but not for parts of them. Those are listed with their siblings.
     """
 
-    def __init__(self, client: Client, prefixes: Sequence[str] = ()):
-        self._client, self._prefixes = client, prefixes
+    def __init__(self, client: Client, prefixes: Sequence[str] = (), top: str | None = None):
+        self._client, self._prefixes, self._top = client, prefixes, top
         # For each depth, the directories that the walk has yet to enter.
         self._unlisted: dict[int, dict[str, None]] = defaultdict(dict)
         self._listed: dict[str, list[FileInfo] | OSError] = {}
@@ -49,7 +50,9 @@ class Search:
     def entries(self, path: str) -> list[FileInfo]:
         depth = path.rstrip("/").count("/")
         prefix, siblings = "".join(self._prefixes[depth : depth + 1]), self._unlisted[depth]
-        if not prefix:
+        if path == self._top:
+            self._listed[path] = Bulk(self._client).list_top(path)
+        elif not prefix:
             self._listed[path] = self._client.list(path)
         elif path not in self._listed:
             paths = list(dict.fromkeys([path, *itertools.islice(siblings, SMALL_FILES_MAX)]))

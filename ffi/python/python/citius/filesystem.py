@@ -167,6 +167,12 @@ class CitiusFileSystem(AbstractFileSystem, metaclass=_CachedByUser):
         """By default only missing directories are left out. After another failure, a copy would lack files without an error."""
         return super().walk(path, maxdepth, topdown, on_error or _raise_unless_missing, **kwargs)
 
+    def find(self, path, maxdepth=None, withdirs=False, detail=False, **kwargs):
+        """Announces a whole tree, so that the master lists it with one request for each thousand objects."""
+        if maxdepth is None:
+            kwargs.setdefault("_search", bulk.Search(self.client, top=self._strip_protocol(path)))
+        return super().find(path, maxdepth, withdirs, detail, **kwargs)
+
     def glob(self, path, maxdepth=None, **kwargs):
         """Lists only the names that begin as the pattern does. fsspec passes `_search` on to each `ls`."""
         search = bulk.Search(self.client, selection.name_prefixes(self._strip_protocol(path)))

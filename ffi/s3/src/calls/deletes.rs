@@ -7,7 +7,7 @@ use crate::decoder::Exchange;
 use crate::error::{Result, refusal};
 use crate::names::{Key, etag_of, timestamp};
 use crate::properties::replacing;
-use citius_client::{NamespacePath, Status};
+use citius_client::{CALLS_IN_FLIGHT_MAX, NamespacePath, Status};
 use citius_wire::{Expected, IMPLIED_PROPERTY};
 use futures::{StreamExt as _, stream};
 use s3s::dto::{
@@ -19,7 +19,6 @@ use std::collections::BTreeSet;
 
 /// The most keys in one `DeleteObjects` request, as in S3.
 const KEYS_MAX: usize = 1000;
-pub(super) const DELETES_IN_FLIGHT_MAX: usize = 32;
 
 impl Calls {
     pub(super) async fn delete_object(&self, input: DeleteObjectInput) -> Result<DeleteObjectOutput> {
@@ -51,7 +50,7 @@ impl Calls {
         // clients rely on it.
         let mut directories: Vec<_> = objects.extract_if(.., |(_, object)| object.key.ends_with('/')).collect();
         directories.sort_by(|one, other| other.1.key.cmp(&one.1.key));
-        let files = stream::iter(objects).map(delete).buffer_unordered(DELETES_IN_FLIGHT_MAX);
+        let files = stream::iter(objects).map(delete).buffer_unordered(CALLS_IN_FLIGHT_MAX);
         let mut results: Vec<_> = files.chain(stream::iter(directories).then(delete)).collect().await;
         results.sort_by_key(|(index, ..)| *index);
         let mut deleted = Vec::new();
@@ -142,7 +141,7 @@ impl Calls {
         let mut left = BTreeSet::from_iter(directories);
         while let Some(depth @ 2..) = left.iter().map(|path| path.names().count()).max() {
             let level = Vec::from_iter(left.extract_if(.., |path| path.names().count() == depth));
-            let pruned = stream::iter(level).map(|path| self.prune_one(path)).buffer_unordered(DELETES_IN_FLIGHT_MAX);
+            let pruned = stream::iter(level).map(|path| self.prune_one(path)).buffer_unordered(CALLS_IN_FLIGHT_MAX);
             left.extend(pruned.collect::<Vec<_>>().await.into_iter().flatten());
         }
     }

@@ -8,7 +8,6 @@
 //! hidden object, and at completion into the final object.
 
 use super::Calls;
-use super::deletes::DELETES_IN_FLIGHT_MAX;
 use super::listings::{LAST_UPLOAD, entries_max};
 use super::writes::{Shortcuts, Stored, Target, append, append_file, close, open_source, retry_if_changed};
 use crate::decoder::Exchange;
@@ -21,7 +20,7 @@ use crate::properties::{
     ENCRYPTION, PARTS, STORAGE_CLASS, STORAGE_CLASS_DEFAULT, encode_parts, find, properties_of, with_encryption,
 };
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use citius_client::{AsyncFile, AsyncWriter, CreateOptions, Status, WriteType, none_if_missing};
+use citius_client::{AsyncFile, AsyncWriter, CALLS_IN_FLIGHT_MAX, CreateOptions, Status, WriteType, none_if_missing};
 use citius_wire::{
     ObjectChange, PART_NUMBER_MAX, Part, Passed, UPLOAD_FILE_PREFIX, Upload, UploadId, UploadName, UploadPhase,
     WriteTerms,
@@ -382,7 +381,7 @@ impl Calls {
     async fn delete_parts(&self, upload: &Upload, parts: Vec<Part>) {
         let delete =
             |part: Part| async move { drop(self.privileged.delete(&upload.path_of_part(part.attempt), false).await) };
-        stream::iter(parts).for_each_concurrent(DELETES_IN_FLIGHT_MAX, delete).await;
+        stream::iter(parts).for_each_concurrent(CALLS_IN_FLIGHT_MAX, delete).await;
     }
 
     /// Periodically cleans up expired uploads. Every endpoint does this, which is safe because each step is idempotent.

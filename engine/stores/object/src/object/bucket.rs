@@ -244,7 +244,7 @@ impl Bucket for Inner {
 
     async fn keep_directory(&self, dir: &StorePath) -> Result<()> {
         self.find_long_segments(dir).await?;
-        self.ensure_marker(dir).await
+        self.ensure_marker(Some(dir), async { Ok(()) }).await
     }
 
     async fn delete_marker(&self, dir: &StorePath) -> Result<()> {
@@ -265,6 +265,14 @@ impl Bucket for Inner {
             Err(Error::NotFound { .. }) if self.protocol.keeps_emptied_prefixes() => self.delete_marker(path).await,
             deleted => deleted,
         }
+    }
+
+    async fn forget_prefix(&self, dir: &StorePath) -> Result<()> {
+        if self.protocol.keeps_emptied_prefixes() { self.delete_marker(dir).await } else { Ok(()) }
+    }
+
+    async fn stat_both_ways(&self, path: &StorePath) -> Result<Stat> {
+        self.stat_with(path, true).await
     }
 
     async fn metadata(&self, path: &StorePath, token: &VersionToken) -> Result<ObjectMetadata> {

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::try_join;
+use futures::future::{join, try_join_all};
 use tokio::{
     sync::{Mutex, MutexGuard},
     time::Instant,
@@ -90,6 +90,11 @@ fn has_empty_name(key: &str) -> bool {
     key.is_empty() || key.ends_with('/')
 }
 
+/// The directory that could vanish if `entry` is deleted, or is renamed to `to`.
+pub(super) fn parent_to_keep(entry: &StorePath, to: Option<&StorePath>) -> Option<StorePath> {
+    entry.parent().filter(|dir| !dir.is_root() && !to.is_some_and(|to| dir.contains(to)))
+}
+
 impl Inner {
     /// Creates a directory marker.
     pub(super) async fn put_marker(&self, dir_key: &str, path: &StorePath) -> Result<()> {
@@ -149,18 +154,31 @@ impl Inner {
 
     /// Gives the parent of `entry` a marker, so that it still exists after the entry is deleted or is renamed to `to`.
     pub(super) async fn keep_parent(&self, entry: &StorePath, to: Option<&StorePath>) -> Result<()> {
-        let may_vanish = |dir: &StorePath| !dir.is_root() && !to.is_some_and(|to| dir.contains(to));
-        let Some(dir) = entry.parent().filter(may_vanish) else { return Ok(()) };
-        self.ensure_marker(&dir).await
+        self.ensure_marker(parent_to_keep(entry, to).as_ref(), async { Ok(()) }).await
     }
 
-    pub(super) async fn ensure_marker(&self, dir: &StorePath) -> Result<()> {
-        let _turn = self.markers.lock(dir).await;
-        if !self.has_marker(dir).await? {
-            self.add_marker(dir).await?;
+    /// Gives a directory a marker unless it has one, or `checks` fail. Looks for the marker while they run.
+    pub(super) async fn ensure_marker<T>(
+        &self,
+        dir: Option<&StorePath>,
+        checks: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let Some(dir) = dir else { return checks.await };
+        let find_lack = async {
+            let turn = self.markers.lock(dir).await;
+            if self.markers.contains(dir) {
+                return Ok::<_, Error>(None);
+            }
+            let (has_marker, may_lose_object) = join(self.has_marker(dir), self.may_lose_object(dir)).await;
+            Ok(if has_marker? { None } else { Some((turn, may_lose_object?)) })
+        };
+        let (checked, lack) = join(checks, Box::pin(find_lack)).await;
+        let checked = checked?;
+        if let Some((_turn, may_lose_object)) = lack? {
+            self.add_marker(dir, may_lose_object).await?;
             self.markers.remember(dir);
         }
-        Ok(())
+        Ok(checked)
     }
 
     /// Creates a directory marker if the deleted file's key ends in a slash. Such a file also served as the marker of
@@ -181,12 +199,12 @@ impl Inner {
 
     /// Adds a marker to an existing directory. If the credentials may delete but not write, the directory stays without
     /// a marker.
-    async fn add_marker(&self, dir: &StorePath) -> Result<()> {
+    async fn add_marker(&self, dir: &StorePath, may_lose_object: bool) -> Result<()> {
         if self.protocol.rules().directory_marker == DirectoryMarker::WithoutSlash {
-            self.delete_if_empty(&self.key(dir)?).await?;
+            self.delete_markers_beside(self.find_empty_objects([self.key(dir)?]).await?).await?;
         }
         let dir_key = self.dir_key(dir)?;
-        let put = match self.may_lose_object(dir).await? {
+        let put = match may_lose_object {
             true => self.put_inner_marker(&dir_key).await,
             false => self.put_marker(&dir_key, dir).await,
         };
@@ -210,9 +228,6 @@ impl Inner {
 
     /// Whether a directory has Citius' own kind of marker. The caller holds the directory's lock.
     async fn has_marker(&self, dir: &StorePath) -> Result<bool> {
-        if self.markers.contains(dir) {
-            return Ok(true);
-        }
         let found = match self.protocol.rules().directory_marker {
             // The marker is not the first key of a listing without order.
             DirectoryMarker::WithSlash if self.protocol.lists_only_directories() => {
@@ -240,26 +255,26 @@ impl Inner {
         }
     }
 
-    /// Deletes the directory markers that other tools write outside the directory's prefix: `dir` and `dir_$folder$`.
-    /// Call this before deleting the entries. Once no keys remain under `dir/`, the zero-byte object `dir` would appear
-    /// as a file.
-    pub(super) async fn delete_markers_beside(&self, dir_key: &str) -> Result<()> {
+    /// The keys and versions of the markers that other tools write outside the directory's prefix: `dir` and
+    /// `dir_$folder$`.
+    pub(super) async fn find_markers_beside(&self, dir_key: &str) -> Result<Vec<(String, String)>> {
         let key = dir_key.strip_suffix('/').unwrap_or(dir_key);
         if has_empty_name(key) {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        try_join(self.delete_if_empty(key), self.delete_if_empty(&format!("{key}{FOLDER_SUFFIX}"))).await.map(drop)
+        self.find_empty_objects([key.to_owned(), format!("{key}{FOLDER_SUFFIX}")]).await
     }
 
-    async fn delete_if_empty(&self, key: &str) -> Result<()> {
-        match self.find_empty_object(key).await? {
-            Some(object) => self.protocol.delete_seen(key, &object.version).await,
-            None => Ok(()),
-        }
+    /// Call this before deleting the entries. Once no keys remain under `dir/`, the zero-byte object `dir` would appear
+    /// as a file.
+    pub(super) async fn delete_markers_beside(&self, markers: Vec<(String, String)>) -> Result<()> {
+        try_join_all(markers.iter().map(|(key, version)| self.protocol.delete_seen(key, version))).await.map(drop)
     }
 
-    async fn find_empty_object(&self, key: &str) -> Result<Option<Object>> {
-        Ok(self.find_object(key).await?.filter(|object| object.len == 0))
+    async fn find_empty_objects<const KEYS: usize>(&self, keys: [String; KEYS]) -> Result<Vec<(String, String)>> {
+        let objects = try_join_all(keys.iter().map(|key| self.find_object(key))).await?;
+        let empty = |(key, object): (_, Option<Object>)| Some((key, object.filter(|object| object.len == 0)?.version));
+        Ok(keys.into_iter().zip(objects).filter_map(empty).collect())
     }
 
     async fn find_object(&self, key: &str) -> Result<Option<Object>> {

@@ -58,7 +58,10 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures::StreamExt;
+use futures::{
+    StreamExt,
+    future::{OptionFuture, join},
+};
 use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -413,21 +416,29 @@ impl Inner {
     }
 
     async fn stat(&self, path: &StorePath) -> Result<Stat> {
+        self.stat_with(path, false).await
+    }
+
+    /// With `lists_at_once`, it does not wait for the object to be missing before it looks for a directory.
+    async fn stat_with(&self, path: &StorePath, lists_at_once: bool) -> Result<Stat> {
         if path.is_root() {
             return Ok(Stat::dir(0));
         }
         if let Some(stat) = self.check_escaped(path).await? {
             return Ok(stat);
         }
-        let empty = match self.head(path).await {
+        let dir_key = self.dir_key(path)?;
+        let early = OptionFuture::from(lists_at_once.then(|| Box::pin(self.has_keys(&dir_key))));
+        let (head, has_keys) = join(self.head(path), early).await;
+        let empty = match head {
             Ok(head) if head.object.len > 0 => return to_stat(path.as_str(), &head.object),
             Ok(head) => Some(head.object),
             Err(Error::IsADirectory { .. }) => return Ok(Stat::dir(0)),
             Err(Error::NotFound { .. }) => None,
             Err(other) => return Err(other),
         };
-        let dir_key = self.dir_key(path)?;
-        match (self.has_keys(&dir_key).await, empty) {
+        let has_keys = if let Some(answer) = has_keys { answer } else { self.has_keys(&dir_key).await };
+        match (has_keys, empty) {
             (Ok(true), _) => Ok(Stat::dir(0)),
             (Ok(false) | Err(Error::PermissionDenied { .. }), Some(empty)) => to_stat(path.as_str(), &empty),
             (Ok(false), None) if self.is_empty_folder(&dir_key).await? => Ok(Stat::dir(0)),

@@ -14,12 +14,16 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures::{
+    FutureExt, StreamExt,
+    future::{OptionFuture, join, join3},
+    stream::FuturesUnordered,
+};
 
 use super::{
     Inner,
     list::KEYS_MAX,
-    markers::is_folder_marker,
+    markers::{is_folder_marker, parent_to_keep},
     protocol::{DirectoryMarker, Key, ListStart, Object},
     to_stat, token_of, version_text,
 };
@@ -76,6 +80,14 @@ pub(super) enum Parent {
     MayVanish,
 }
 
+/// What a directory holds that is about to be deleted.
+enum Contents {
+    /// It is empty, but for these keys of hidden markers, with their versions.
+    OnlyHidden(Vec<(String, String)>),
+    /// The first page of its keys, and the token of the next.
+    FirstPage(Vec<Key>, Option<String>),
+}
+
 /// One object that a directory rename moves, with its new key.
 struct MovedKey {
     key: String,
@@ -129,27 +141,39 @@ impl Inner {
 
     pub(super) async fn delete_dir(&self, path: &StorePath, depth: Depth, parent: Parent) -> Result<()> {
         let dir_key = self.dir_key(path)?;
-        let is_only_marker = depth == Depth::Empty && self.is_only_marker(path).await?;
-        if !is_only_marker && self.stat_by_listing(path).await?.is_file() {
-            return Err(Error::NotADirectory { path: path.to_string() });
-        }
-        let hidden = match depth {
-            Depth::Empty if is_only_marker => Some(Vec::new()),
-            Depth::Empty => {
-                Some(self.list_empty(&dir_key).await?.ok_or_else(|| Error::NotEmpty { path: path.to_string() })?)
-            }
-            Depth::Recursive => None,
-        };
-        if parent == Parent::Stays {
-            self.keep_parent(path, None).await?;
-        }
+        let parent = parent_to_keep(path, None).filter(|_| parent == Parent::Stays);
+        let (beside, contents) = self.ensure_marker(parent.as_ref(), Box::pin(self.survey(path, depth))).await?;
         self.markers.forget(path);
-        if !is_only_marker {
-            self.delete_markers_beside(&dir_key).await?;
+        self.delete_markers_beside(beside).await?;
+        match contents {
+            Contents::FirstPage(keys, more) => self.delete_tree(&dir_key, keys, more).await,
+            Contents::OnlyHidden(objects) => {
+                self.delete_listed(&dir_key, ListedTree { objects, markers: Vec::new() }).await?;
+                self.protocol.delete(&dir_key, None).await
+            }
         }
-        let Some(objects) = hidden else { return self.delete_tree(&dir_key).await };
-        self.delete_listed(&dir_key, ListedTree { objects, markers: Vec::new() }).await?;
-        self.protocol.delete(&dir_key, None).await
+    }
+
+    /// Checks that a directory can be deleted. Returns the markers beside it, and what is in it.
+    async fn survey(&self, dir: &StorePath, depth: Depth) -> Result<(Vec<(String, String)>, Contents)> {
+        if depth == Depth::Empty && self.is_only_marker(dir).await? {
+            return Ok((Vec::new(), Contents::OnlyHidden(Vec::new())));
+        }
+        let dir_key = self.dir_key(dir)?;
+        let contents = async {
+            if depth == Depth::Empty {
+                let hidden = self.list_empty(&dir_key).await?;
+                return hidden.map(Contents::OnlyHidden).ok_or_else(|| Error::NotEmpty { path: dir.to_string() });
+            }
+            let (keys, more) = self.keys(&dir_key, false, KEYS_MAX, &ListStart::First).await?;
+            Ok(Contents::FirstPage(keys, more))
+        };
+        let (stat, contents, beside) =
+            join3(self.stat_by_listing(dir), contents, self.find_markers_beside(&dir_key)).await;
+        if stat?.is_file() {
+            return Err(Error::NotADirectory { path: dir.to_string() });
+        }
+        Ok((beside?, contents?))
     }
 
     /// Returns `None` if a directory is not empty. Otherwise returns the keys and versions of the hidden `_$folder$`
@@ -301,6 +325,7 @@ impl Inner {
         let mut moved = Vec::new();
         // `_SUCCESS` files are copied last, because readers take them as the sign that the directory is complete.
         let mut copied_last = Vec::new();
+        let mut beside = Vec::new();
         let mut is_emptied = true;
         loop {
             let (mut keys, more) = self.keys(&from_key, false, KEYS_MAX, &next).await?;
@@ -333,7 +358,10 @@ impl Inner {
             let mut left = objects;
             left.retain(|moved| begun.copied.get(&moved.target) != Some(&moved.object.version));
             copied_last.extend(left.extract_if(.., |moved| moved.key.rsplit('/').next() == Some(SUCCESS_MARKER)));
-            moved.extend(self.copy_all(&from_key, &left, condition).await?);
+            let find_beside = OptionFuture::from(more.is_none().then(|| self.find_markers_beside(&from_key)));
+            let (copies, found) = join(self.copy_all(&from_key, &left, condition), find_beside).await;
+            moved.extend(copies?);
+            beside.extend(found.transpose()?.into_iter().flatten());
             moved.truncate(MOVED_FILES_MAX);
             match more {
                 Some(token) => next = ListStart::Token(token),
@@ -341,7 +369,7 @@ impl Inner {
             }
         }
         moved.extend(self.copy_all(&from_key, &copied_last, condition).await?);
-        self.delete_markers_beside(&from_key).await?;
+        self.delete_markers_beside(beside).await?;
         deletions.extend(self.unmarked_prefixes(&from_key, deletions.iter().map(|(key, _)| key)));
         is_emptied &= self.delete_copied(deletions).await?;
         if is_emptied {
@@ -486,10 +514,11 @@ impl Inner {
     /// Deletes a directory recursively. Keys are listed once, and deleted in batches of about `LISTED_KEYS_MAX`. An
     /// object that is written after the listing has passed its key stays, and the call then fails with `NotEmpty`. A
     /// failed call can simply be repeated.
-    async fn delete_tree(&self, dir_key: &str) -> Result<()> {
+    async fn delete_tree(&self, dir_key: &str, first_page: Vec<Key>, more: Option<String>) -> Result<()> {
         let mut listed = ListedTree::default();
         listed.add(self.empty_folders(dir_key).await?)?;
-        let mut next = Some(ListStart::First);
+        listed.add(first_page)?;
+        let mut next = more.map(ListStart::Token);
         while let Some(from) = next {
             if listed.objects.len() + listed.markers.len() >= LISTED_KEYS_MAX {
                 self.delete_listed(dir_key, std::mem::take(&mut listed)).await?;
