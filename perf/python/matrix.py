@@ -4,7 +4,8 @@
     perf/python/matrix.py [--interfaces fsspec,command] [--operations "read,copy all"] [--seed 1] [--trace]
 
 Needs the packages citius and s3fs. The interface `command` also needs s5cmd, `folder` FUSE and rclone, and `hadoop` and `java`
-a JDK and the jar that CITIUS_JAR names. The bucket is a stand-in. Each measurement gets files of its own, and checks its result.
+a JDK and the jar that CITIUS_JAR names. `c` needs the package awscrt and libcitius.so, and `object_store` citius-perf; both
+files are expected beside the program. The bucket is a stand-in. Each measurement gets files of its own, and checks its result.
 """
 
 import argparse
@@ -161,6 +162,12 @@ class Rig:
             case "command":
                 usual = self.start([*python, "s5cmd", f"s3://{name}", endpoint], [])
                 return usual, self.start([*python, "citius", f"/{name}"], server)
+            case "c":
+                usual = self.start([*python, "awscrt", f"/{name}", endpoint], [])
+                return usual, self.start([*python, "c", f"/{name}"], server)
+            case "object_store":
+                rust = [str(Path(self.citius.program).with_name("citius-perf")), "matrix", name]
+                return self.start([*rust, endpoint], []), self.start(rust, server)
             case "folder":
                 # With these settings a close stores the file, as it does in Citius.
                 rclone = [
@@ -282,7 +289,7 @@ def measure_column(rig: Rig, interface: str, rows: list[Row]) -> tuple[list[Cell
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
-        "--interfaces", default="fsspec,endpoint,command,folder,hadoop,java", help="default: %(default)s"
+        "--interfaces", default="fsspec,endpoint,command,folder,hadoop,java,c,object_store", help="default: %(default)s"
     )
     parser.add_argument("--operations", default=",".join(row.name for row in ROWS), help="default: %(default)s")
     parser.add_argument("--seed", type=int, default=1)

@@ -2,14 +2,19 @@
 
 A program reads one call from each line: the operation, its target, a local source, and the files in the target, separated by
 spaces. The target is a file or a directory below ROOT, and a change creates `TARGET-new`. The program answers with a line that
-counts the entries or bytes that it has seen, or with `-` if it lacks the operation. perf/java/Matrix.java does the same.
+counts the entries or bytes that it has seen, or with `-` if it lacks the operation. perf/java/Matrix.java and
+perf/src/matrix.rs do the same.
 """
 
+import ctypes
 import glob
+import io
 import os
+import re
 import shutil
 import subprocess
 import sys
+import urllib.parse
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -41,20 +46,27 @@ class Call:
 Operations = dict[str, Callable[[Call], object]]
 
 
-def folder() -> Operations:
-    def each(step: Callable[[str], int]) -> Callable[[Call], int]:
-        return lambda call: sum(THREADS.map(step, call.files))
+def each(step: Callable[[str], int]) -> Callable[[Call], int]:
+    return lambda call: sum(THREADS.map(step, call.files))
 
+
+def each_new(step: Callable[[str, str], object], is_local: bool) -> Callable[[Call], object]:
+    """Calls `step` with each file or its local source, and with its new path."""
+
+    def on_file(call: Call, path: str) -> object:
+        return step(path.replace(call.target, call.local) if is_local else path, path.replace(call.target, call.new))
+
+    return lambda call: list(THREADS.map(lambda path: on_file(call, path), call.files))
+
+
+def folder() -> Operations:
     def ranges(path: str) -> int:
         with open(path, "rb", buffering=0) as file:
             return sum(len(os.pread(file.fileno(), RANGE_BYTES, offset)) for offset in OFFSETS)
 
-    def copy(call: Call, source: str) -> None:
-        def copy_file(path: str) -> None:
-            os.makedirs(os.path.dirname(new := path.replace(call.target, call.new)), exist_ok=True)
-            shutil.copyfile(path.replace(call.target, source), new)
-
-        list(THREADS.map(copy_file, call.files))
+    def copy(source: str, new: str) -> None:
+        os.makedirs(os.path.dirname(new), exist_ok=True)
+        shutil.copyfile(source, new)
 
     def append(call: Call) -> None:
         with open(call.target, "ab") as file:
@@ -67,9 +79,9 @@ def folder() -> Operations:
         "walk": lambda call: sum(len(files) for _, _, files in os.walk(call.target)),
         "read": each(lambda path: len(Path(path).read_bytes())),
         "ranges": each(ranges),
-        "write": lambda call: copy(call, call.local),
+        "write": each_new(copy, is_local=True),
         "append": append,
-        "copy": lambda call: copy(call, call.target),
+        "copy": each_new(copy, is_local=False),
         "rename": lambda call: os.rename(call.target, call.new),
         "delete": lambda call: list(THREADS.map(os.remove, call.files)),
     }
@@ -112,6 +124,118 @@ def file_system(fs: fsspec.AbstractFileSystem) -> Operations:
         # The `mv` of s3fs fails for a tree without directory markers. It takes the same two steps.
         operations["rename"] = lambda call: [operations[step](call) for step in ("copy", "delete")]
     return operations
+
+
+def c_library(path: str) -> Operations:
+    """Calls libcitius. The structs are those of include/citius.h, as arrays of 64-bit or 32-bit words."""
+    library, word = ctypes.CDLL(path), ctypes.c_uint64
+    library.citius_last_error.restype = ctypes.c_char_p
+
+    def c(name: str, *arguments: object) -> int:
+        encoded = [argument.encode() if isinstance(argument, str) else argument for argument in arguments]
+        result: int = getattr(library, f"citius_{name}")(*encoded)
+        assert result >= 0, library.citius_last_error()
+        return result
+
+    def handle(name: str, *arguments: object) -> ctypes.c_void_p:
+        c(name, *arguments, ctypes.byref(made := ctypes.c_void_p()))
+        return made
+
+    def stat(path: str) -> int:
+        c("stat", client, path, info := (word * 5)(40))
+        return int(info[1])
+
+    def count_entries(call: Call) -> int:
+        listing, name = handle("list", client, call.target), ctypes.byref(ctypes.c_char_p())
+        count = sum(iter(lambda: c("list_next", listing, name, None), 0))
+        library.citius_list_close(listing)
+        return count
+
+    def read(path: str, is_whole: bool) -> int:
+        file = handle("open", client, path)
+        length, offsets = (c("size", file), range(1)) if is_whole else (RANGE_BYTES, OFFSETS)
+        buffers = {offset: ctypes.create_string_buffer(length) for offset in offsets}
+        ranges = [(word * 3)(ctypes.addressof(buffer), length, offset) for offset, buffer in buffers.items()]
+        count = c("preadv", file, (word * 3 * len(ranges))(*ranges), word(len(ranges)))
+        library.citius_close(file)
+        return count
+
+    def write(opener: str, path: str, content: bytes, options: object = None) -> None:
+        writer = handle(opener, client, path, options)
+        c("write", writer, content, word(len(content)))
+        c("writer_close", writer)
+
+    # A put replaces a file, and creates its parents.
+    client, as_put = handle("connect", None), (ctypes.c_uint32 * 6)(24, 0, 1, 1)
+    return {
+        "stat": each(stat),
+        "list": count_entries,
+        "read": each(lambda path: read(path, is_whole=True)),
+        "ranges": each(lambda path: read(path, is_whole=False)),
+        "write": each_new(lambda source, new: write("create", new, Path(source).read_bytes(), as_put), is_local=True),
+        "append": lambda call: write("edit", call.target, LINE),
+        "rename": lambda call: c("rename", client, call.target, call.new, 1),
+        "delete": each(lambda path: c("delete", client, path, 0)),
+        "load": each(lambda path: c("load", client, path)),
+    }
+
+
+def amazons_c_library(endpoint: str) -> Operations:
+    """Calls awscrt, with one request for each object or range. Only this column needs that package."""
+    from awscrt import auth, http, s3
+
+    region, host = os.environ["AWS_REGION"], endpoint.removeprefix("http://")
+    keys = auth.AwsCredentialsProvider.new_environment()
+    signing = s3.create_default_s3_signing_config(region=region, credential_provider=keys)
+    client = s3.S3Client(region=region, signing_config=signing, tls_mode=s3.S3RequestTlsMode.DISABLED)
+
+    def start(name: str, path: str, body: bytes = b"", *more: tuple[str, str]) -> Callable[[], tuple[int, bytes]]:
+        """Returns a function that waits for the response, and returns its Content-Length and its body."""
+        method = {"Head": "HEAD", "Put": "PUT", "Copy": "PUT", "Delete": "DELETE"}.get(name.split("Object")[0], "GET")
+        sent = http.HttpHeaders([("Host", host), ("Content-Length", str(len(body))), *more])
+        received, chunks = dict[str, str](), list[bytes]()
+        request = client.make_request(
+            type=s3.S3RequestType.DEFAULT,
+            operation_name=name,
+            request=http.HttpRequest(method, path, sent, io.BytesIO(body) if body else None),
+            on_headers=lambda headers, **_: received.update(headers),
+            on_body=lambda chunk, **_: chunks.append(chunk),
+        )
+
+        def wait() -> tuple[int, bytes]:
+            request.finished_future.result()
+            return int(received["Content-Length"]), b"".join(chunks)
+
+        return wait
+
+    def count_entries(call: Call) -> int:
+        _, bucket, prefix = call.target.split("/", 2)
+        query, count = {"list-type": "2", "delimiter": "/", "prefix": f"{prefix}/"}, 0
+        while True:
+            page = start("ListObjectsV2", f"/{bucket}?{urllib.parse.urlencode(query)}")()[1].decode()
+            count += page.count("<Contents>")
+            if not (token := re.search("<NextContinuationToken>(.*?)<", page)):
+                return count
+            query["continuation-token"] = token[1]
+
+    def ranges(path: str) -> int:
+        waits = [start("GetObject", path, b"", ("Range", f"bytes={at}-{at + RANGE_BYTES - 1}")) for at in OFFSETS]
+        return sum(len(wait()[1]) for wait in waits)
+
+    def rename(path: str, new: str) -> None:
+        start("CopyObject", new, b"", ("x-amz-copy-source", path))()
+        start("DeleteObject", path)()
+
+    return {
+        "stat": each(lambda path: start("HeadObject", path)()[0]),
+        "list": count_entries,
+        "read": each(lambda path: len(start("GetObject", path)()[1])),
+        "ranges": each(ranges),
+        "write": each_new(lambda source, new: start("PutObject", new, Path(source).read_bytes())(), is_local=True),
+        "append": lambda call: start("PutObject", call.target, start("GetObject", call.target)()[1] + LINE)(),
+        "rename": each_new(rename, is_local=False),
+        "delete": each(lambda path: start("DeleteObject", path)()[0]),
+    }
 
 
 def commands(program: list[str], lines: dict[str, tuple[str, str]]) -> Operations:
@@ -162,6 +286,8 @@ def main() -> None:
         "rclone": lambda: folder() | {"append": rewrite},
         "fsspec": lambda: file_system(fsspec.filesystem("citius")),
         "s3fs": lambda: file_system(fsspec.filesystem("s3", endpoint_url=endpoint[0])),
+        "c": lambda: c_library(str(Path(os.environ["CITIUS_BIN"]).with_name("libcitius.so"))),
+        "awscrt": lambda: amazons_c_library(endpoint[0]),
         "citius": lambda: commands([os.environ["CITIUS_BIN"], "--quiet"], CITIUS),
         "s5cmd": lambda: commands(["s5cmd", "--endpoint-url", endpoint[0]], S5CMD),
     }

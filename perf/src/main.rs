@@ -13,6 +13,7 @@
 //! | `compare` | the master beside that of another build |
 //! | `policies` | hit ratios of the eviction policies on traces, beside the optimum |
 //! | `read_ahead` | the costs of read-ahead on the traces of real programs |
+//! | `matrix` | the programs of the column `object_store` in `perf/python/matrix.py` |
 //! | `raw` | the baselines: memcpy, a blocking TCP server, an echo server, one GET, the log alone |
 //! | `citius` | the Citius side: the real program in a separate process, and its client |
 //! | `context` | settings shared by all ratios: rounds, cores, kind of page |
@@ -28,6 +29,7 @@ mod citius;
 mod compare;
 mod context;
 mod cpu;
+mod matrix;
 mod measure;
 mod memory;
 mod policies;
@@ -64,6 +66,9 @@ enum Command {
     Policies(policies::PoliciesArgs),
     /// Replay the reads of real programs through the planner of read-ahead, and print bytes, requests and waits.
     ReadAhead,
+    /// Make the calls of perf/python/matrix.py through `object_store` until standard input ends.
+    #[command(hide = true)]
+    Matrix(matrix::MatrixArgs),
     /// Run the server of a baseline until standard input ends.
     #[command(hide = true)]
     Serve(raw::Serve),
@@ -100,6 +105,7 @@ fn main() -> Result<()> {
         Command::Compare(args) => compare::run(&args),
         Command::Policies(args) => policies::run(&args),
         Command::ReadAhead => read_ahead::run(),
+        Command::Matrix(args) => matrix::run(&args),
         Command::Serve(serve) => raw::serve(&serve),
     }
 }
