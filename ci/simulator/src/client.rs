@@ -56,10 +56,7 @@ impl Client {
 
     /// The same with other masters or another token. Each attempt calls `endpoint`, because masters may be added.
     pub(crate) async fn connect_to(endpoint: impl Fn() -> Endpoint, program: Config, timeout: Duration) -> Client {
-        // Otherwise the reports of calls would name the client by the real process id.
-        let program = Config { forwarded_for: Some(Ipv4Addr::LOCALHOST.into()), ..program };
-        let config =
-            Config { timeout, transfer_timeout: timeout, local: Local::Never, runtime: &SimulatedRuntime, ..program };
+        let config = simulated(program, timeout);
         loop {
             match AsyncClient::connect(endpoint(), config.clone()).await {
                 Ok(client) => return Client(client),
@@ -167,6 +164,13 @@ impl Client {
             }
         }
     }
+}
+
+/// The settings of a program on the simulated network. `timeout` limits each call.
+pub(crate) fn simulated(program: Config, timeout: Duration) -> Config {
+    // Otherwise the reports of calls would name the client by the real process id.
+    let program = Config { forwarded_for: Some(Ipv4Addr::LOCALHOST.into()), ..program };
+    Config { timeout, transfer_timeout: timeout, local: Local::Never, runtime: &SimulatedRuntime, ..program }
 }
 
 pub(crate) fn check_content(name: Name, content: &[u8]) {
