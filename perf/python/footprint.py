@@ -9,6 +9,8 @@ sizes    cached files of several sizes.
 reads    2,000 cold reads in flight in one process, while the bucket does not answer.
 clients  a master with 10,000 idle clients, each with a lease.
 volumes  100 volumes on a node, beside a `citius fuse` for each. The bucket is 20 ms away.
+crowd    500 processes that start at once, and each read and write small files. The bucket is 20 ms away.
+mkdirs   the same, but each process first makes its directory with `mkdir -p`, as 49 others do.
 """
 
 import argparse
@@ -17,17 +19,31 @@ import multiprocessing
 import os
 import re
 import resource
+import signal
 import statistics
 import subprocess
 import tempfile
 import time
+from collections.abc import Callable, MutableSequence
 from contextlib import ExitStack
 from pathlib import Path
 
 import citius
 import csi
 import fsspec
-from measuring import MIB, QUIET_INTERVAL, STORE_DELAY, children, drop_caches, family, row, run_parts, seconds, usage
+from measuring import (
+    FILE_BYTES,
+    MIB,
+    QUIET_INTERVAL,
+    STORE_DELAY,
+    children,
+    drop_caches,
+    family,
+    row,
+    run_parts,
+    seconds,
+    usage,
+)
 from memory_bucket import MemoryBucket, served
 from servers import Bucket, citius_local, citius_master, delayed, seaweedfs
 from writes import mounted
@@ -35,6 +51,7 @@ from writes import mounted
 NAMES, FLAT_NAMES, SETTLING_SECONDS = 1_000_000, 200_000, 7
 SIZES, BYTES_OF_EACH_SIZE = [17_000, 50_000, 300_000, 1_100_000, 2_200_000, 8_500_000], 100_000_000
 READS, READ_BYTES, CLIENTS, IDLE_SECONDS = 2000, 4096, 10_000, 30
+CROWD, CROWD_FILES, CROWD_DIRECTORIES, CROWD_TURNS, CROWD_SECONDS_MAX = 500, 200, 10, 4, 600
 VOLUMES, VOLUMES_PER_BASELINE = 100, 10
 
 
@@ -42,9 +59,9 @@ def scaled(count: int, options: argparse.Namespace) -> int:
     return max(2, round(count * options.scale))
 
 
-def with_objects(stack: ExitStack, keys: list[str], length: int) -> tuple[Path, MemoryBucket, Bucket]:
+def with_objects(stack: ExitStack, keys: list[str], length: int, delay: float = 0) -> tuple[Path, MemoryBucket, Bucket]:
     """A new folder, and a stand-in for a bucket: no real server takes so many objects quickly."""
-    store, content = MemoryBucket(0), bytes(length)
+    store, content = MemoryBucket(delay), bytes(length)
     store.fill((key, content) for key in keys)
     return Path(stack.enter_context(tempfile.TemporaryDirectory())), store, stack.enter_context(served(store, True))
 
@@ -153,6 +170,72 @@ def clients(stack: ExitStack, options: argparse.Namespace) -> None:
     row(f"{count} idle clients", f"{load:.1%} of a core, {kb_each:.1f} KB each")
 
 
+def crowd_member(
+    number: int, makes_directory: bool, gate: tuple[int, int], longest: dict[str, MutableSequence[float]]
+) -> None:
+    """Waits until the pipe `gate` is closed. Notes the seconds of its longest call of each kind."""
+
+    def timed[**P, T](call: Callable[P, T], *arguments: P.args, **named: P.kwargs) -> T:
+        began = time.monotonic()
+        result = call(*arguments, **named)
+        longest[call.__name__][number] = max(longest[call.__name__][number], time.monotonic() - began)
+        return result
+
+    def write(path: str, content: bytes) -> None:
+        with client.open(path, "wb") as file:
+            file.write(content)
+
+    os.close(gate[1])
+    os.read(gate[0], 1)
+    signal.alarm(CROWD_SECONDS_MAX)
+    client, directory = timed(citius.connect), f"/s3/out/{number % CROWD_DIRECTORIES}"
+    if makes_directory:
+        timed(client.mkdir, directory, parents=True)
+    for turn in range(CROWD_TURNS):
+        assert timed(client.read_files, [f"/s3/in/{(number + 53 * turn) % CROWD_FILES}"]) == [bytes(FILE_BYTES)]
+        timed(write, path := f"{directory}/{number}-{turn}", content := os.urandom(FILE_BYTES))
+        assert timed(client.read_files, [path]) == [content]
+
+
+def crowd(stack: ExitStack, options: argparse.Namespace, makes_directories: bool = False) -> None:
+    keys = [f"in/{number}" for number in range(CROWD_FILES)]
+    folder, store, bucket = with_objects(stack, keys, FILE_BYTES, STORE_DELAY)
+    local = stack.enter_context(citius_local(folder, 1024, "--hugepage-pool=false"))
+    local.mount("/s3", bucket, sync_interval=None)
+    for number in range(0 if makes_directories else CROWD_DIRECTORIES):
+        local.run("mkdir", "-p", f"/s3/out/{number}")
+    count, forking, gate = scaled(CROWD, options), multiprocessing.get_context("fork"), os.pipe()
+    kinds = ["connect", *["mkdir"] * makes_directories, "read_files", "write"]
+    longest = {kind: forking.RawArray("d", count) for kind in kinds}
+    members = [
+        forking.Process(target=crowd_member, args=(n, makes_directories, gate, longest), daemon=True)
+        for n in range(count)
+    ]
+    for member in members:
+        member.start()
+    began, store.requests.value = time.monotonic(), 0
+    for end in gate:
+        os.close(end)
+    for member in members:
+        member.join()
+    taken, finished = time.monotonic() - began, sum(member.exitcode == 0 for member in members)
+    row(
+        f"{count} processes at once",
+        f"{finished} finish in {taken:.1f} s; {store.requests.value} requests to the store",
+    )
+    for kind, times in longest.items():
+        row(f"the longest `{kind}` of each", f"median {statistics.median(times):.1f} s, at most {max(times):.1f} s")
+    pages = bucket.client().get_paginator("list_objects_v2").paginate(Bucket=bucket.name, Prefix="out/")
+    stored = sum(entry["Size"] == FILE_BYTES for page in pages for entry in page.get("Contents", []))
+    cpu, resident = usage(local.pid)
+    row("their files in the bucket; the servers", f"{stored}; {cpu:.1f} CPU-seconds, {resident / MIB:.0f} MiB")
+    assert (finished, stored) == (count, count * CROWD_TURNS), (folder / "citius.log").read_text()
+
+
+def mkdirs(stack: ExitStack, options: argparse.Namespace) -> None:
+    crowd(stack, options, makes_directories=True)
+
+
 def private_mib(*pids):
     """Without the program's code and the worker's cache, which are shared."""
     return sum(int(re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) for pid in pids) / 1024
@@ -220,5 +303,5 @@ if __name__ == "__main__":
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--scale", type=float, default=1, help="multiplies the numbers")
-    parts = {part.__name__: part for part in [idle, names, sizes, reads, clients, volumes]}
+    parts = {part.__name__: part for part in [idle, names, sizes, reads, clients, volumes, crowd, mkdirs]}
     run_parts(parser, parts, "measurement", "result")
