@@ -146,6 +146,9 @@ fn a_second_walk_and_missing_names_cost_no_request_and_show_own_changes() {
     assert!(walk().contains("/d/ours") && !walk().contains("theirs"));
     assert_eq!(bucket.local.client().stat("/data/d/missing").unwrap_err().status(), Status::NotFound);
     assert_eq!(bucket.requests(), Requests::default());
+    let saved = bucket.total("saved_requests");
+    walk();
+    assert_eq!(bucket.total("saved_requests"), saved, "the lookups of a command do not count as saved");
     bucket.prefix.put("d/new/file", vec![1]);
     bucket.local.run(&["load", "/data/d/new"]);
     assert!(bucket.local.text(&["ls", "/data/d"]).contains("theirs") && walk().contains("theirs"));

@@ -57,6 +57,7 @@ mod previous_clients;
 mod read_ahead;
 mod refusals;
 mod rewrites;
+mod round_trips;
 mod s3;
 mod secrecy;
 mod settings;

@@ -58,7 +58,7 @@ impl Bulk {
     fn list_top(&self, py: Python<'_>, path: &str) -> PyResult<Vec<FileInfo>> {
         let client = self.0.client(py)?;
         let began = client.config().runtime.lease_time();
-        call(py, || client.list(path)?.in_walk(began, true).map(|entry| Ok(FileInfo::listed(path, entry?))).collect())
+        call(py, || client.list(path)?.in_walk(began, true).map(|entry| Ok(FileInfo::listed(path, &entry?))).collect())
     }
 
     /// Where each path is stored, by the URI of its mount. Stores on different servers can give the same answer.

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use citius_wire::{Failure, NamespacePath, Status, is_in_staging_directory};
-use futures::FutureExt;
+use citius_wire::{Failure, NamespacePath, Status, is_in_staging_directory, split};
 use futures::future::try_join;
+use futures::{FutureExt, TryFutureExt};
 
 use super::Resolver;
 use super::batch_cache::BatchCache;
@@ -38,9 +38,14 @@ impl Resolver {
         }
         let is_seen = self.view.cache.directory_seen_ms(mounted.id, store_path).is_some();
         let parent = async { if is_seen { Ok(()) } else { self.find_parent(path, age_limit, batch_cache).await } };
-        let listed = self.view.assume_new(&mounted.source, path, age_limit).map(Ok);
-        let found = match Box::pin(try_join(parent, listed)).await {
-            Ok(((), found)) => found,
+        let list = || self.view.assume_new(&mounted.source, path, age_limit).map(Ok);
+        // Listing a missing directory takes two requests in vain, and a program that makes one usually makes more.
+        let listed = match self.view.cache.has_found_nothing_beside(mounted.id, split(store_path).0) {
+            true => Box::pin(parent.and_then(|()| list())).await,
+            false => Box::pin(try_join(parent, list())).await.map(|((), found)| found),
+        };
+        let found = match listed {
+            Ok(found) => found,
             // If the parent is missing, so is the path.
             Err(failure) => (failure.status == Status::NotFound && mounted.accepts(path)).then_some(Found::Nothing),
         };

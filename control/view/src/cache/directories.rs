@@ -67,6 +67,14 @@ impl Tree {
     }
 }
 
+/// What a stat has found.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sighting {
+    File,
+    Directory,
+    Nothing,
+}
+
 #[derive(Default)]
 pub(super) struct Directory {
     /// The known names. The entry for the empty name describes the gap before the first real name.
@@ -78,9 +86,8 @@ pub(super) struct Directory {
     serial_min: u64,
     /// The start time of a listing whose first page may still arrive.
     begun_ms: Option<u64>,
-    /// Whether the last stat of an entry in this directory found no file: the name was missing, or was a subdirectory.
-    /// `None` before the first stat.
-    pub(super) has_missed_file: Option<bool>,
+    /// The result of the last stat of an entry, which is the guess for the next.
+    pub(super) last_stat: Option<Sighting>,
     /// When the directory was last listed to serve reads, rather than only to validate a change.
     pub(super) read_ms: Option<u64>,
     /// Creates, renames and deletes may start a listing of this directory to check their paths. This field limits the

@@ -35,8 +35,8 @@ use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Found, FoundFile, Since, StoreWait, Tolerance};
-use directories::Directories;
 pub use directories::ListingStamp;
+use directories::{Directories, Sighting};
 pub use pages::ListedPage;
 pub(crate) use pages::{ListedFor, found_entries};
 
@@ -268,8 +268,11 @@ impl MetadataCache {
     /// Like [`Self::keep`], for a stat in a remote store. Its result is the guess for the next name in the directory.
     pub(crate) fn keep_stat(&self, stamp: FetchStamp, mount: MountId, path: &str, found: Found) {
         // `follow` also creates the parent directory's record if there is none, so that `keep` can add the name to it.
-        self.directories.lock().follow(&(mount, split(path).0.to_owned())).has_missed_file =
-            Some(found.file().is_none());
+        self.directories.lock().follow(&(mount, split(path).0.to_owned())).last_stat = Some(match found {
+            Found::File(_) => Sighting::File,
+            Found::Directory { .. } => Sighting::Directory,
+            Found::Nothing => Sighting::Nothing,
+        });
         self.keep(stamp, mount, path, found);
     }
 
@@ -299,7 +302,7 @@ impl MetadataCache {
         }
         let stamp = self.fetch_stamp(mount, path, asker.now_ms);
         self.misses.fetch_add(1, Relaxed);
-        fetch().await.inspect(|found| self.keep(stamp, mount, path, found.clone()))
+        fetch().await.inspect(|found| self.keep_stat(stamp, mount, path, found.clone()))
     }
 
     /// Joins the fetch in progress for a path if that has started late enough, or else starts one. Also returns whether it

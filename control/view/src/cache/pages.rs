@@ -6,7 +6,7 @@ use std::ops::Range;
 use citius_understore::Entry;
 use citius_wire::{LIST_PAGE_ENTRIES_MAX, MountId, join, split};
 
-use super::directories::{Directory, ListingStamp};
+use super::directories::{Directory, ListingStamp, Sighting};
 use crate::{Found, MetadataCache, Since, SyncInterval};
 
 /// The most subdirectories from which the size of a tree is estimated.
@@ -308,17 +308,23 @@ impl MetadataCache {
     /// Returns false if the last stat in the parent of `path` found no file. A program that probes for missing names
     /// usually continues to do so.
     pub(crate) fn has_found_file_beside(&self, mount: MountId, path: &str) -> bool {
-        self.directories
-            .lock()
-            .get(mount, split(path).0)
-            .is_none_or(|directory| directory.has_missed_file != Some(true))
+        self.last_stat_beside(mount, path).is_none_or(|last| last == Sighting::File)
+    }
+
+    /// Whether the last stat in the parent of `path` found nothing at all.
+    pub fn has_found_nothing_beside(&self, mount: MountId, path: &str) -> bool {
+        self.last_stat_beside(mount, path) == Some(Sighting::Nothing)
+    }
+
+    fn last_stat_beside(&self, mount: MountId, path: &str) -> Option<Sighting> {
+        self.directories.lock().get(mount, split(path).0)?.last_stat
     }
 
     /// Whether the stat that is about to be sent for `path` is the first in its directory.
     pub(crate) fn claim_first_stat(&self, mount: MountId, path: &str) -> bool {
         let mut directories = self.directories.lock();
-        let last = &mut directories.follow(&(mount, split(path).0.to_owned())).has_missed_file;
-        std::mem::replace(last, last.or(Some(false))).is_none()
+        let last = &mut directories.follow(&(mount, split(path).0.to_owned())).last_stat;
+        std::mem::replace(last, last.or(Some(Sighting::File))).is_none()
     }
 
     /// The name after which a listing must begin to cover a path.
