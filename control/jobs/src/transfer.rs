@@ -149,12 +149,7 @@ fn remove_directory(attempt: &Attempt, root: usize, dir: &str) -> Result<bool, E
 /// Warns of a move between two mounts of one bucket that may be unable to read each other.
 fn properties_warning(attempt: &Attempt) -> Result<Option<String>, Error> {
     let mounts = attempt.client.mounts()?;
-    let mount_of = |path: &str| {
-        mounts
-            .iter()
-            .filter(|mount| is_at_or_below(path, mount.path.trim_end_matches('/')))
-            .max_by_key(|mount| mount.path.len())
-    };
+    let mount_of = |path| citius_client::mount_of(&mounts, path);
     let Some((from, to)) = mount_of(&attempt.job.paths[0]).zip(mount_of(&attempt.job.targets[0])) else {
         return Ok(None);
     };

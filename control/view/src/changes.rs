@@ -26,13 +26,6 @@ impl View {
         self.changed_above(mount, store_path);
     }
 
-    /// Caches a directory of an object store. The caller has just seen it, and must keep it from being removed
-    /// meanwhile.
-    pub fn record_directory(&self, mount: MountId, store_path: &str) {
-        let stamp = self.cache.fetch_stamp(mount, store_path, self.host.now_ms());
-        self.cache.keep(stamp, mount, store_path, Found::directory(0));
-    }
-
     /// Drops the cached metadata of a file whose write the store has refused, so that the next attempt asks the store.
     /// Also forgets which other names in its directory are missing, because another program may be writing there.
     pub fn record_refusal(&self, source: &Source, path: &NamespacePath) {

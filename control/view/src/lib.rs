@@ -13,6 +13,7 @@
 //! | `lookup` | answers a stat or an open |
 //! | `listing` | lists a directory |
 //! | `neighbours` | answers for one name from a listing of its directory |
+//! | `parents` | tells a change which of the directories above its path exist |
 //! | `stale` | answers while a store is away |
 //! | `changes` | follows the changes that the master makes |
 //! | `planner/` | lists trees and directories ahead of their readers |
@@ -33,6 +34,7 @@ mod labels;
 mod listing;
 mod lookup;
 mod neighbours;
+mod parents;
 mod planner;
 mod source;
 mod stale;
@@ -54,6 +56,7 @@ pub use interval::SyncInterval;
 pub use labels::Labels;
 pub use listing::StoreListing;
 pub use lookup::{Habits, Likely};
+pub use parents::KnownDirectories;
 pub use source::{Source, failure_of_store};
 pub use store_wait::StoreWait;
 pub use tolerance::{AgeLimit, ScanStarts, Since, Tolerance};

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 
 use crate::cache::ListedFor;
-use crate::{AgeLimit, Found, Habits, Likely, Since, Source, StoreListing, SyncInterval, Tolerance, View};
+use crate::{AgeLimit, Found, Habits, Since, Source, StoreListing, SyncInterval, Tolerance, View};
 
 /// The minimum time between two such listings of one directory. Without it, each name in a large directory might list
 /// another page.
@@ -86,24 +86,23 @@ impl View {
         (found != Found::Nothing).then_some(found)
     }
 
-    /// The highest of the paths at and above `path` that have just been missing.
-    pub fn missing_top<'a>(&self, source: &Source, path: &'a NamespacePath) -> Option<&'a str> {
-        let since = self.tolerance(source, AgeLimit::Recent).since;
-        let missing = self.cache.missing_ancestors(source.id, source.relative(path));
-        let top = missing.filter(|(_, at_ms)| since.accepts(*at_ms)).last();
-        top.filter(|_| source.is_listed_object_store()).map(|(top, _)| top)
-    }
-
-    /// Looks up a directory that a change will make if it is missing. Concurrent changes share the request.
-    ///
-    /// # Errors
-    /// The store's.
-    pub async fn find_directory(&self, source: &Arc<Source>, path: &NamespacePath) -> Result<Found, Failure> {
-        if self.missing_top(source, path).is_some() && source.accepts(path) {
-            return Ok(Found::Nothing);
+    /// Whether a complete cached listing of a directory in a bucket has only names for which `is_removed` holds.
+    pub fn is_cached_as_empty(
+        &self,
+        source: &Source,
+        path: &NamespacePath,
+        limit: AgeLimit,
+        is_removed: impl Fn(&str) -> bool,
+    ) -> bool {
+        let since = self.tolerance(source, limit.for_directory()).since;
+        let mut after = String::new();
+        while let Some(mut page) = self.cache.page((source.id, source.relative(path)), &after, since)
+            && page.entries.iter().all(|(name, _)| is_removed(name))
+        {
+            let Some((last, _)) = page.entries.pop() else { return source.is_listed_object_store() };
+            after = last;
         }
-        let tolerance = self.tolerance(source, AgeLimit::Recent);
-        self.fetch_from_store(source, path, &tolerance, (None, Likely::DirectoryOrNothing)).await
+        false
     }
 
     /// Whether a listing shows that `path` is missing, and may be used to answer `reader`.

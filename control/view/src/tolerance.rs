@@ -17,7 +17,7 @@ const SHARDS: usize = 64;
 const STARTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("it is not zero");
 
 /// The earliest time at which an answer may have been requested from the store. It does not move during a slow call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Since(pub(crate) u64);
 
 impl Since {
@@ -25,11 +25,6 @@ impl Since {
     pub const EVER: Self = Self(0);
     /// Only a request of its own will do.
     pub const NEVER: Self = Self(u64::MAX);
-
-    /// Accepts the answers that were requested later than this.
-    pub fn after(time_ms: u64) -> Self {
-        Self(time_ms.saturating_add(1))
-    }
 
     /// Whether an answer that was requested at this time may be used.
     #[inline]

@@ -97,6 +97,7 @@ pub use metadata::watches::{Lease, Recall};
 pub use namespace::listing::AsyncListing;
 pub use namespace::posix::PathChange;
 pub use namespace::{MountChange, MountOptions};
+pub use paths::mount_of;
 pub use queue::{CommitQueue, QUEUE_FILE, QueueEvent, QueueOwner, QueuedChange, QueuedFile, Reach, is_refusal};
 pub use read::file::AsyncFile;
 pub use read::residency::{BlockLocation, BlockResidence};

@@ -1,11 +1,16 @@
 //! The paths that programs give, and those that operations name.
 
 use crate::error::Error;
-use citius_wire::{NamespacePath, Operation};
+use citius_wire::{MountInfo, NamespacePath, Operation};
 
 /// Normalizes a path and checks that it is valid.
 pub(crate) fn parse_path(path: &str) -> Result<NamespacePath, Error> {
     NamespacePath::parse(path).map_err(|failure| Error::from(failure).with_path(path))
+}
+
+/// The innermost of the mounts at and above a path.
+pub fn mount_of<'a>(mounts: &'a [MountInfo], path: &str) -> Option<&'a MountInfo> {
+    mounts.iter().filter(|mount| mount.store_path(path).is_some()).max_by_key(|mount| mount.path.len())
 }
 
 /// The path to name when the operation fails.

@@ -9,14 +9,14 @@ use crate::connection::Connection;
 use crate::file_info::FileInfo;
 use citius_client::raw::wire::store_location;
 use citius_client::{
-    AsyncClient, Attributes, CALLS_IN_FLIGHT_MAX, CreateOptions, Error, Status, change_in_parallel, in_parallel, wait,
+    AsyncClient, Attributes, CALLS_IN_FLIGHT_MAX, CreateOptions, Error, Status, change_in_parallel, in_parallel,
+    mount_of, wait,
 };
 use pyo3::IntoPyObjectExt as _;
 use pyo3::exceptions::{PyOSError, PyStopIteration};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use std::cell::Cell;
-use std::path::Path;
 use std::sync::Arc;
 
 /// The most bytes that a download reads at a time.
@@ -66,11 +66,8 @@ impl Bulk {
         let client = self.0.client(py)?;
         let mounts = call(py, || client.mounts())?;
         let locate = |path: &String| {
-            let within =
-                mounts.iter().filter_map(|mount| Some((Path::new(path).strip_prefix(&mount.path).ok()?, mount)));
-            let nearest = within.max_by_key(|(_, mount)| mount.path.len());
-            let stored = nearest.map(|(rest, mount)| {
-                format!("{}/{}", store_location(&mount.uri).trim_end_matches('/'), rest.display())
+            let stored = mount_of(&mounts, path).and_then(|mount| {
+                Some(format!("{}/{}", store_location(&mount.uri).trim_end_matches('/'), mount.store_path(path)?))
             });
             stored.as_deref().unwrap_or(path).trim_end_matches('/').to_owned()
         };

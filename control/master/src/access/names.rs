@@ -61,7 +61,7 @@ impl Access {
         let mut entry = new.path.clone();
         while let Some(directory) = entry.parent().filter(|directory| *directory != new.mounted.path) {
             if self.leader.state(|state| state.modes().has_user_as_owner(&directory)) {
-                let checked = self.resolver.check_parent(&entry, None, batch_cache).await;
+                let checked = self.resolver.check_parent(&entry, batch_cache).await;
                 // Do not clear permissions that were recorded only recently, even if the directory is missing. They are
                 // recorded before a directory is created, so its creation may still be in progress.
                 if self.recent_claims.contains(&directory, self.leader.now_ms())
@@ -91,7 +91,7 @@ impl Access {
         let NewName { mounted, path, kind, makes_parents, attributes } = new;
         let mut names = vec![path.clone()];
         let mut top = path.clone();
-        while let Err(failure) = self.resolver.check_parent(&top, None, batch_cache).await {
+        while let Err(failure) = self.resolver.check_parent(&top, batch_cache).await {
             top = top.parent().filter(|_| makes_parents && failure.status == Status::NotFound).ok_or(failure)?;
             names.push(top.clone());
         }

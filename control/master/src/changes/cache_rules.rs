@@ -25,7 +25,10 @@ impl Settings {
     ) -> Result<Change, Failure> {
         if quota_bytes.is_some()
             && !matches!(
-                self.resolver.resolve_existing_or_written(path, AgeLimit::Zero, Likely::File).await?.entry,
+                self.resolver
+                    .resolve_existing_or_written(path, AgeLimit::Zero, Likely::DirectoryOrNothing)
+                    .await?
+                    .entry,
                 PathEntry::Directory { .. }
             )
         {

@@ -23,7 +23,7 @@ use citius_wire::{Failure, MountId, NamespacePath, Status};
 
 use super::Intents;
 use super::prepare::has_entries;
-use super::store_change::{ChangedScope, KnownDirectories, StoreChange, mkdir_all_missing};
+use super::store_change::{ChangedScope, StoreChange, mkdir_all_missing};
 use crate::callers::ESCAPE;
 use crate::failure;
 use crate::fault::FaultPoint;
@@ -33,7 +33,7 @@ use crate::namespace::renamed::RenameStart;
 use crate::path_locks::{LockGuard, LockRequest, LockScope};
 use crate::state::{Action, BucketChange, Change, CopiedFile, Intent, IntentId, Upload};
 use crate::stores::table::Mounted;
-use crate::view::{AgeLimit, Found, FoundFile, StoreWait};
+use crate::view::{AgeLimit, Found, FoundFile, KnownDirectories, StoreWait};
 
 /// Limit for the under-store changes (intents) that one group of batched operations runs concurrently.
 const CONCURRENT_MAX: usize = 64;
@@ -62,11 +62,8 @@ pub(crate) struct Actor<'a> {
 
 /// Whether an intent has been attempted before.
 #[derive(Clone, Copy)]
-enum Progress {
-    New {
-        changes_only_key: bool,
-        prunes: bool,
-    },
+enum Progress<'a> {
+    New(Actor<'a>),
     /// An earlier attempt may have carried out all or part of the intent.
     Interrupted,
     /// An earlier leader may have carried out all or part of the intent, and that leader's requests may still be in
@@ -106,8 +103,7 @@ impl Intents {
         let fences: Vec<Fence> = ids.iter().map(|_| self.leader.fence()).collect();
         let wait = StoreWait::begin();
         let attempts = join_bounded(ids.len(), CONCURRENT_MAX, |i| {
-            let Actor { user, changes_only_key, prunes } = actors[i];
-            act_for(user, self.execute(ids[i], Progress::New { changes_only_key, prunes }, &fences[i]))
+            act_for(actors[i].user, self.execute(ids[i], Progress::New(actors[i]), &fences[i]))
         })
         .await;
         drop(wait);
@@ -177,7 +173,7 @@ impl Intents {
 
     /// Queries the under-store until it is known whether an interrupted intent took effect, and logs the result. The
     /// caller holds the locks on the intent's paths.
-    async fn settle(&self, id: IntentId, progress: Progress, fence: &Fence) {
+    async fn settle(&self, id: IntentId, progress: Progress<'_>, fence: &Fence) {
         let mut backoff = RETRY_BACKOFF;
         while !self.leader.has_ended() {
             match self.execute(id, progress, fence).await {
@@ -212,21 +208,6 @@ impl Intents {
         made.unwrap_or_else(|| Err(StoreError::Cancelled { path: path.to_string() }))
     }
 
-    /// The caller has just asked the store about `path` itself, if its marker could replace a file.
-    pub(super) fn known_directories(
-        &self,
-        mounted: &Mounted,
-        path: &NamespacePath,
-        limit: AgeLimit,
-    ) -> KnownDirectories {
-        let missing = self.resolver.view.missing_top(mounted, path).filter(|_| limit != AgeLimit::Zero);
-        let missing = missing.map(|top| if mounted.checks_new_directories() { top } else { mounted.relative(path) });
-        let top = missing.and_then(|top| mounted.namespace_path(top).ok()).unwrap_or_else(|| path.clone());
-        let has_parent = self.resolver.has_cached_parent(&top, limit);
-        let existing = mounted.store_path(&top).ok().and_then(|top| top.parent()).filter(|_| has_parent);
-        KnownDirectories { missing: missing.and_then(|top| StorePath::parse(top).ok()), existing }
-    }
-
     /// Tells `fence` how long the previous leader's requests may still reach the under-store. That leader sent none
     /// after this term began, so the bound is the term's start plus the store's request lifetime.
     fn expect_inherited_requests(&self, fence: &Fence, store: &dyn UnderStore) {
@@ -237,14 +218,14 @@ impl Intents {
 
     /// Carries out an intent in its under-store, once. After an interruption, finds out what has happened instead; see
     /// [`StoreChange::conclude`].
-    async fn execute(&self, id: IntentId, progress: Progress, fence: &Fence) -> Attempt {
+    async fn execute(&self, id: IntentId, progress: Progress<'_>, fence: &Fence) -> Attempt {
         let Some(intent) = self.leader.state(|state| state.intents().get(id).cloned()) else {
             return Attempt::Finished(Ok(()));
         };
         if intent.upload == Upload::None {
             return self.execute_in_store(intent, progress, fence).await;
         }
-        if !matches!(progress, Progress::New { .. }) {
+        if !matches!(progress, Progress::New(_)) {
             self.awaited_uploads.fail(id, interrupted_failure(&intent));
         }
         let running = self.resolver.running_intents.insert(&intent, fence);
@@ -256,7 +237,7 @@ impl Intents {
         }
     }
 
-    async fn execute_in_store(&self, intent: Intent, progress: Progress, fence: &Fence) -> Attempt {
+    async fn execute_in_store(&self, intent: Intent, progress: Progress<'_>, fence: &Fence) -> Attempt {
         let id = intent.id;
         let target = async {
             let mounted = self.leader.stores.find(intent.mount)?;
@@ -276,7 +257,7 @@ impl Intents {
             Err(failure) => return Attempt::Finished(Err(failure)),
         };
         // An upload to the target of a rename brings its rights along.
-        if matches!(progress, Progress::New { .. })
+        if matches!(progress, Progress::New(_))
             && intent.upload != crate::state::Upload::ToTarget
             && let Err(failure) = Box::pin(self.resolver.stored.protect_rename(&intent)).await
         {
@@ -293,18 +274,14 @@ impl Intents {
         let change = StoreChange { store: &*store, intent: &intent, at: &at, to: &to, may_be_missing, is_flush };
         let mut copied = Vec::new();
         let is_mkdir = matches!(intent.action, Action::Mkdir { .. });
-        let known = match mounted.namespace_path(&intent.store_path) {
-            Ok(path) if is_mkdir || matches!(progress, Progress::New { prunes: true, .. }) => {
-                self.known_directories(&mounted, &path, AgeLimit::Recent)
-            }
-            _ => KnownDirectories::default(),
-        };
         let stamp = is_mkdir.then(|| self.resolver.view.begin_new_directory(&mounted, &intent.store_path)).flatten();
         let began = RenameStart { at_ms: self.leader.now_ms(), events: mounted.events.lock().count };
         let attempt = async {
             match progress {
-                Progress::New { changes_only_key, .. } => {
-                    return change.act(changes_only_key, known, &mut copied).await;
+                Progress::New(actor) => {
+                    let ask_cache = || self.resolver.view.known_directories(&mounted, at.as_str(), AgeLimit::Recent);
+                    let known = (is_mkdir || actor.prunes).then(ask_cache).unwrap_or_default();
+                    return change.act(actor.changes_only_key, known, &mut copied).await;
                 }
                 Progress::Interrupted => {}
                 Progress::Inherited => self.expect_inherited_requests(fence, &*store),
@@ -322,7 +299,7 @@ impl Intents {
         if matches!(intent.action, Action::Link { .. }) {
             self.resolver.view.changed(intent.mount, at.as_str(), None);
         }
-        let is_certain = matches!((progress, &outcome), (Progress::New { .. }, Ok(ChangedScope::Name)));
+        let is_certain = matches!((progress, &outcome), (Progress::New(_), Ok(ChangedScope::Name)));
         let known = if is_certain && stamp.is_some() {
             self.resolver.view.record_new_directory(intent.mount, &intent.store_path, stamp.as_ref());
             Vec::new()

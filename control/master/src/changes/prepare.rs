@@ -1,8 +1,6 @@
 //! Validates a mkdir, link, delete or rename before it is logged as an intent (a write-ahead record), and determines
 //! which stored file versions it may replace or remove.
 
-use std::sync::Arc;
-
 use citius_understore::Error as StoreError;
 use citius_wire::{Attributes, EntryKind, Failure, FileKey, MountId, NamespacePath, Status, WriteType, shell_operand};
 use futures::StreamExt;
@@ -16,7 +14,7 @@ use super::replaced_versions::check_replaceable;
 use crate::access::names::NewName;
 use crate::callers::{Links, Principal};
 use crate::failure;
-use crate::namespace::batch_cache::{BatchCache, Directory};
+use crate::namespace::batch_cache::BatchCache;
 use crate::namespace::resolve::{PathEntry, ResolvedPath, not_found};
 use crate::state::{Action, Change, Overlay, PendingChange, PriorVersions, State};
 use crate::stored_attributes::Use;
@@ -43,20 +41,21 @@ impl Intents {
         if !principal.is_s3_endpoint() {
             self.keep_directory(path, parents).await?;
         }
-        if parents && self.resolver.has_just_seen_directory(path, age_limit, batch_cache.arrived_ms) {
+        let mounted = self.leader.find_mount(path)?;
+        let accepts_stored = parents && self.resolver.is_only_in_store(path);
+        if accepts_stored && self.resolver.view.has_directory(&mounted, path, age_limit, batch_cache.arrived_ms) {
             return Ok(None);
         }
         // The cache may wrongly say that the path is free, and the directory marker could then replace another
         // program's object. So use the cache only if the path is checked again later: by a conditional write, or when a
         // deferred mkdir is applied to the bucket.
-        let is_checked = self.leader.find_mount(path).is_ok_and(|mounted| mounted.checks_new_directories());
-        let assumed = match age_limit == AgeLimit::OfMount || is_checked {
+        let assumed = match age_limit == AgeLimit::OfMount || mounted.checks_new_directories() {
             true => self.resolver.assume_new(path, age_limit, batch_cache).await,
             false => None,
         };
         self.resolver.assume_parent(path, age_limit, batch_cache);
-        let (resolved, directory) = match assumed {
-            Some(resolved) if matches!(resolved.entry, PathEntry::Missing) => (resolved, None),
+        let resolved = match assumed {
+            Some(resolved) if matches!(resolved.entry, PathEntry::Missing) => resolved,
             _ => self.resolver.resolve_in_directory(path, batch_cache).await?,
         };
         match resolved.entry {
@@ -64,7 +63,7 @@ impl Intents {
             // The directory exists, so send no mkdir to the under-store. If the directory vanished just now, that mkdir
             // would recreate it, although the user's right to create it was not checked.
             PathEntry::Directory { is_mount, .. } if parents && (is_mount || !user.is_superuser()) => return Ok(None),
-            PathEntry::Directory { .. } if parents && self.resolver.is_only_in_store(path) => return Ok(None),
+            PathEntry::Directory { .. } if accepts_stored => return Ok(None),
             PathEntry::Directory { .. } if parents => {}
             PathEntry::Directory { .. } | PathEntry::MemoryFile(_) | PathEntry::StoredFile(_) => {
                 return Err(Failure::new(Status::AlreadyExists, format!("{path} already exists")));
@@ -73,7 +72,7 @@ impl Intents {
         // A key needs no parents, even if its put is exclusive.
         let makes_parents = parents || principal.is_s3_endpoint();
         if !makes_parents {
-            self.resolver.check_parent(path, directory.clone(), batch_cache).await?;
+            self.resolver.check_parent(path, batch_cache).await?;
         }
         if let Err(refusal) = resolved.mounted.check_writable(path) {
             return if matches!(resolved.entry, PathEntry::Missing) { Err(refusal) } else { Ok(None) };
@@ -90,8 +89,7 @@ impl Intents {
             self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
             if principal.is_s3_endpoint() {
                 let mut made =
-                    Box::pin(self.ensure_parent(principal, &resolved, path, directory, Some(age_limit), batch_cache))
-                        .await?;
+                    Box::pin(self.ensure_parent(principal, &resolved, path, Some(age_limit), batch_cache)).await?;
                 made.push(path.clone());
                 self.note_new_directories(principal, made).await?;
             }
@@ -124,7 +122,7 @@ impl Intents {
         if !matches!(self.resolver.resolve_likely(&to, Likely::DirectoryOrNothing).await?.entry, PathEntry::Missing) {
             return Err(Failure::new(Status::AlreadyExists, format!("{to} already exists")));
         }
-        self.resolver.check_parent(&to, None, batch_cache).await?;
+        self.resolver.check_parent(&to, batch_cache).await?;
         source.mounted.check_writable(&to)?;
         let action = Action::Link { from: from.into_string(), to: to.into_string() };
         Ok(begin_intent(source.mounted.id, action, PriorVersions { source: Some(token), target: None }))
@@ -207,7 +205,7 @@ impl Intents {
             match target.entry {
                 // The target's parent is an ancestor of the source, so it exists.
                 PathEntry::Missing if to.parent().is_some_and(|parent| *from != parent && from.is_under(&parent)) => {}
-                PathEntry::Missing => self.resolver.check_parent(to, None, batch_cache).await?,
+                PathEntry::Missing => self.resolver.check_parent(to, batch_cache).await?,
                 PathEntry::Directory { .. } => {
                     return Err(Failure::new(
                         Status::AlreadyExists,
@@ -304,19 +302,19 @@ impl Intents {
         age_limit: AgeLimit,
     ) -> Result<(), Failure> {
         let mut is_empty = self.leader.state(|state| !has_entries(state, path));
+        // The directory has no children in the state, so a pending change of an entry can only be its removal.
+        let is_removed =
+            |name: &str| self.leader.state(|state| state.pending().deferred(&format!("{path}/{name}")).is_some());
         if is_empty
             && (self.leader.state(|state| state.pending().is_deferred_directory(path))
-                || self.resolver.is_cached_as_empty(&resolved.mounted, path, age_limit))
+                || self.resolver.view.is_cached_as_empty(&resolved.mounted, path, age_limit, is_removed))
         {
             return Ok(());
         }
         let mut pages = resolved.mounted.store()?.list(&resolved.mounted.store_path(path)?, "");
         while is_empty && let Some(page) = pages.next().await {
             match page {
-                Ok(page) => {
-                    let names = page.entries.iter().map(|entry| entry.name.as_str());
-                    is_empty = page.refused.is_empty() && self.resolver.are_removed(path, names);
-                }
+                Ok(page) => is_empty = page.refused.is_empty() && page.entries.iter().all(|it| is_removed(&it.name)),
                 Err(StoreError::NotFound { .. }) => break,
                 Err(error) => return Err(failure::of_store("listing", &error, path)),
             }
@@ -335,12 +333,11 @@ impl Intents {
         principal: &Principal,
         resolved: &ResolvedPath,
         path: &NamespacePath,
-        directory: Option<Arc<Directory>>,
         parents: Option<AgeLimit>,
         batch_cache: &BatchCache,
     ) -> Result<Vec<NamespacePath>, Failure> {
         let Some(age_limit) = parents else {
-            return self.resolver.check_parent(path, directory, batch_cache).await.map(|()| Vec::new());
+            return self.resolver.check_parent(path, batch_cache).await.map(|()| Vec::new());
         };
         match self.resolver.find_parent(path, age_limit, batch_cache).await {
             Err(failure) if failure.status == Status::NotFound => {}
@@ -354,11 +351,10 @@ impl Intents {
             return Box::pin(self.find_new_prefixes(resolved, parent, age_limit, batch_cache)).await;
         }
         // Another create may have made the directory since this one looked for it.
-        let made = if self.resolver.has_cached_parent(path, age_limit) {
-            Vec::new()
-        } else {
-            Box::pin(self.new_parents.share(&parent, self.make_parent(resolved, &parent, age_limit))).await?
-        };
+        let mut made = Vec::new();
+        if !self.resolver.has_cached_parent(path, age_limit) {
+            made = Box::pin(self.new_parents.share(&parent, self.make_parent(resolved, &parent, age_limit))).await?;
+        }
         batch_cache.invalidate(&parent);
         Ok(made)
     }
@@ -372,22 +368,16 @@ impl Intents {
     ) -> Result<Vec<NamespacePath>, Failure> {
         let store_path = resolved.mounted.store_path(parent)?;
         let _recalled = Box::pin(self.leader.recall_for_path(parent)).await;
-        let has_parent = self.resolver.has_cached_parent(parent, age_limit);
-        let known = self.known_directories(&resolved.mounted, parent, age_limit);
+        let known = self.resolver.view.known_directories(&resolved.mounted, store_path.as_str(), age_limit);
         let stamp = self.resolver.view.begin_new_directory(&resolved.mounted, store_path.as_str());
         let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, &known).await;
         // In an object store, cache the new directory without a stat. Directories there have no modification time, so a
         // stat would tell nothing new.
-        let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
-        match is_known {
+        match created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some()) {
             true => self.resolver.view.record_new_directory(resolved.mounted.id, store_path.as_str(), stamp.as_ref()),
             false => self.resolver.view.changed(resolved.mounted.id, store_path.as_str(), None),
         }
         let made = created.map_err(|error| failure::of_store("making", &error, parent))?;
-        // The next directory up is cached too, because it has just been seen or created.
-        if let Some(above) = store_path.parent().filter(|above| is_known && !has_parent && !above.is_root()) {
-            self.resolver.view.record_directory(resolved.mounted.id, above.as_str());
-        }
         made.iter().for_each(|directory| self.resolver.note_changed_entry(resolved.mounted.id, directory.as_str()));
         made.iter().map(|directory| resolved.mounted.namespace_path(directory.as_str())).collect()
     }

@@ -6,6 +6,7 @@ use citius_understore::{
 };
 
 use crate::state::{Action, Intent};
+use crate::view::KnownDirectories;
 
 /// Which paths of the store a change affected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,14 +22,6 @@ pub(super) enum ChangedScope {
 }
 
 pub(super) type StoreResult = citius_understore::Result<ChangedScope>;
-
-/// What the cache says about the directories at and above a path, which saves their stats.
-#[derive(Default)]
-pub(crate) struct KnownDirectories {
-    /// The highest one that has just been missing.
-    pub(super) missing: Option<StorePath>,
-    pub(super) existing: Option<StorePath>,
-}
 
 /// An intent (a logged mkdir, link, delete or rename), with the under-store in which to carry it out.
 #[derive(Clone, Copy)]

@@ -105,13 +105,8 @@ impl Jobs {
         match (&source.entry, &target.entry) {
             (PathEntry::Missing, _) => Err(not_found(from)),
             (_, PathEntry::Missing) => {
-                self.resolver
-                    .resolve_existing_or_written(
-                        &to.parent().unwrap_or_else(NamespacePath::root),
-                        AgeLimit::Zero,
-                        Likely::DirectoryOrNothing,
-                    )
-                    .await?;
+                let parent = to.parent().unwrap_or_else(NamespacePath::root);
+                self.resolver.resolve_existing_or_written(&parent, AgeLimit::Zero, Likely::DirectoryOrNothing).await?;
                 check_no_inner_link(&source.mounted, from).await
             }
             (old, new) if !overwrite || is_directory(old) || is_directory(new) => {

@@ -6,16 +6,14 @@
 
 use std::sync::Arc;
 
-use citius_wire::{Failure, NamespacePath, Status, is_in_staging_directory, split};
-use futures::future::try_join;
-use futures::{FutureExt, TryFutureExt};
+use citius_wire::{Failure, NamespacePath, is_in_staging_directory};
 
 use super::Resolver;
 use super::batch_cache::BatchCache;
 use super::resolve::{ResolvedPath, not_found};
 use crate::state::Overlay;
 use crate::stores::table::Mounted;
-use crate::view::{AgeLimit, Found, Since};
+use crate::view::{AgeLimit, Found};
 
 impl Resolver {
     /// Asks the metadata cache what is at a path that the caller wants to create. Lists the parent directory first if
@@ -36,19 +34,8 @@ impl Resolver {
         {
             return None;
         }
-        let is_seen = self.view.cache.directory_seen_ms(mounted.id, store_path).is_some();
-        let parent = async { if is_seen { Ok(()) } else { self.find_parent(path, age_limit, batch_cache).await } };
-        let list = || self.view.assume_new(&mounted.source, path, age_limit).map(Ok);
-        // Listing a missing directory takes two requests in vain, and a program that makes one usually makes more.
-        let listed = match self.view.cache.has_found_nothing_beside(mounted.id, split(store_path).0) {
-            true => Box::pin(parent.and_then(|()| list())).await,
-            false => Box::pin(try_join(parent, list())).await.map(|((), found)| found),
-        };
-        let found = match listed {
-            Ok(found) => found,
-            // If the parent is missing, so is the path.
-            Err(failure) => (failure.status == Status::NotFound && mounted.accepts(path)).then_some(Found::Nothing),
-        };
+        let find_parent = self.find_parent(path, age_limit, batch_cache);
+        let found = Box::pin(self.view.assume_new_below(&mounted.source, path, age_limit, find_parent)).await;
         self.assume_parent(path, age_limit, batch_cache);
         Some(ResolvedPath::cached(mounted, found?))
     }
@@ -74,24 +61,13 @@ impl Resolver {
                 Found::File(_) => {}
             }
         }
-        self.check_parent(path, None, batch_cache).await
-    }
-
-    /// Whether a remote store has just had a directory at a path. An answer that is newer than the caller's request will do at
-    /// any limit, so the callers that queue for the lock of one path share it.
-    pub(crate) fn has_just_seen_directory(&self, path: &NamespacePath, age_limit: AgeLimit, arrived_ms: u64) -> bool {
-        let Ok(mounted) = self.leader.find_mount(path) else { return false };
-        let limit = if age_limit == AgeLimit::Zero { age_limit } else { AgeLimit::Recent };
-        let since = self.view.tolerance(&mounted, limit).since.min(Since::after(arrived_ms));
-        mounted.is_remote()
-            && self.is_only_in_store(path)
-            && matches!(self.view.cache.fresh(mounted.id, mounted.relative(path), since), Some(Found::Directory { .. }))
+        self.check_parent(path, batch_cache).await
     }
 
     /// Returns a path as missing, if it has just been so.
     pub(crate) fn assume_missing(&self, path: &NamespacePath) -> Option<ResolvedPath> {
         let mounted = self.bucket_deciding(path, AgeLimit::Recent)?;
-        self.view.missing_top(&mounted, path).map(|_| ResolvedPath::cached(mounted, Found::Nothing))
+        self.view.missing_top(&mounted, mounted.relative(path)).map(|_| ResolvedPath::cached(mounted, Found::Nothing))
     }
 
     /// Returns the cached file or directory at a path that the caller wants to change.
@@ -116,12 +92,8 @@ impl Resolver {
     }
 
     pub(crate) fn has_cached_parent(&self, path: &NamespacePath, age_limit: AgeLimit) -> bool {
-        let Some(mounted) = path.parent().and_then(|parent| self.bucket_deciding(&parent, age_limit)) else {
-            return false;
-        };
-        let seen_ms =
-            path.relative_to(&mounted.path).and_then(|path| self.view.cache.directory_seen_ms(mounted.id, path));
-        seen_ms.is_some_and(|seen_ms| self.view.tolerance(&mounted, AgeLimit::OfMount).since.accepts(seen_ms))
+        let mounted = path.parent().and_then(|parent| self.bucket_deciding(&parent, age_limit));
+        mounted.is_some_and(|mounted| self.view.has_parent(&mounted, mounted.relative(path)))
     }
 
     /// Whether the parent directory of a path was listed within the sync interval to serve reads, rather than only to
@@ -130,30 +102,6 @@ impl Resolver {
         self.bucket_deciding(path, AgeLimit::OfMount).is_some_and(|mounted| {
             self.view.is_read_beside(&mounted, path, self.view.tolerance(&mounted, AgeLimit::OfMount).since)
         })
-    }
-
-    /// Whether a directory is known to be empty without asking the store. That requires a complete cached listing, in
-    /// which every entry is already removed in Citius and only awaits removal from the bucket.
-    pub(crate) fn is_cached_as_empty(&self, mounted: &Mounted, path: &NamespacePath, age_limit: AgeLimit) -> bool {
-        let directory = (mounted.id, mounted.relative(path));
-        let since = self.view.tolerance(mounted, age_limit.for_directory()).since;
-        let mut after = String::new();
-        while let Some(mut page) = self.view.cache.page(directory, &after, since) {
-            if !self.are_removed(path, page.entries.iter().map(|(name, _)| name.as_str())) {
-                return false;
-            }
-            let Some((last, _)) = page.entries.pop() else { return mounted.is_listed_object_store() };
-            after = last;
-        }
-        false
-    }
-
-    /// Whether all these names are already removed in Citius, and only await removal from the bucket. This only tests
-    /// that each name has some pending change. So the caller must know that the directory has no children in the
-    /// replicated state, which rules out pending creations.
-    pub(crate) fn are_removed<'a>(&self, directory: &NamespacePath, mut names: impl Iterator<Item = &'a str>) -> bool {
-        let directory = directory.as_str().trim_end_matches('/');
-        self.leader.state(|state| names.all(|name| state.pending().deferred(&format!("{directory}/{name}")).is_some()))
     }
 
     /// Whether the under-store alone determines what is at `path`: the replicated state has no entry there, and no

@@ -290,15 +290,15 @@ impl Resolver {
     }
 
     /// Like [`Self::resolve_uncached`], for a name that is about to be created. In a local store the lookup uses an
-    /// open handle of the parent directory, which a group of batched operations shares. That directory is returned too.
+    /// open handle of the parent directory, which a group of batched operations shares.
     pub(crate) async fn resolve_in_directory(
         &self,
         path: &NamespacePath,
         batch_cache: &BatchCache,
-    ) -> Result<(ResolvedPath, Option<Arc<Directory>>), Failure> {
+    ) -> Result<ResolvedPath, Failure> {
         let (mounted, entry) = self.answer_for_change(path).await?;
         if let Some(entry) = entry {
-            return Ok((ResolvedPath::current(mounted, entry), None));
+            return Ok(ResolvedPath::current(mounted, entry));
         }
         let directory = match mounted.open().and_then(|store| store.local()) {
             Some(_) => self.parent_directory(path, batch_cache).await,
@@ -326,7 +326,7 @@ impl Resolver {
                 Box::pin(join(self.stat_likely(&mounted, path, Likely::DirectoryOrNothing), parent)).await.0?
             }
         };
-        Ok((ResolvedPath::current(mounted, found.into()), directory))
+        Ok(ResolvedPath::current(mounted, found.into()))
     }
 
     /// Returns the parent directory of a path, loading it into `batch_cache` if needed. Returns `None` for `/`.
@@ -396,19 +396,9 @@ impl Resolver {
         Ok(found)
     }
 
-    /// Checks that the parent directory of a path exists. `known` is the directory if the caller has looked it up
-    /// already.
-    pub(crate) async fn check_parent(
-        &self,
-        path: &NamespacePath,
-        known: Option<Arc<Directory>>,
-        batch_cache: &BatchCache,
-    ) -> Result<(), Failure> {
-        let directory = match known {
-            Some(directory) => Some(directory),
-            None => self.parent_directory(path, batch_cache).await,
-        };
-        directory.map_or(Ok(()), |directory| directory.existence.clone())
+    /// Checks that the parent directory of a path exists.
+    pub(crate) async fn check_parent(&self, path: &NamespacePath, batch_cache: &BatchCache) -> Result<(), Failure> {
+        self.parent_directory(path, batch_cache).await.map_or(Ok(()), |directory| directory.existence.clone())
     }
 
     /// Like [`Self::resolve_uncached`], but a missing path is an error.

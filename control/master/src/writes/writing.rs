@@ -207,8 +207,8 @@ impl Writes {
         let is_commit = !overwrite && !principal.is_posix_mount() && self.resolver.is_in_read_directory(path);
         let age_limit = if is_commit { AgeLimit::Zero } else { age_limit };
         let may_replace = overwrite && age_limit == AgeLimit::OfMount;
-        let (resolved, directory) = match self.resolver.assume_new(path, age_limit, batch_cache).await {
-            Some(assumed) if assumed.entry.may_be_taken(may_replace) && meets_terms(&assumed) => (assumed, None),
+        let resolved = match self.resolver.assume_new(path, age_limit, batch_cache).await {
+            Some(assumed) if assumed.entry.may_be_taken(may_replace) && meets_terms(&assumed) => assumed,
             _ => self.resolver.resolve_in_directory(path, batch_cache).await?,
         };
         resolved.mounted.check_writable(path)?;
@@ -245,8 +245,7 @@ impl Writes {
                 }
                 self.access.claim_name(user, new, batch_cache).await?;
                 let parents = parents.then_some(age_limit);
-                let made =
-                    self.intents.ensure_parent(principal, &resolved, path, directory, parents, batch_cache).await?;
+                let made = self.intents.ensure_parent(principal, &resolved, path, parents, batch_cache).await?;
                 if !made.is_empty() {
                     self.intents.note_new_directories(principal, made).await?;
                 }

@@ -228,7 +228,7 @@ impl MetadataCache {
     }
 
     /// When the directory of a path was last known to exist: from its own stat, its listing, or a stat of an entry.
-    pub fn directory_seen_ms(&self, mount: MountId, path: &str) -> Option<u64> {
+    pub(crate) fn directory_seen_ms(&self, mount: MountId, path: &str) -> Option<u64> {
         let (parent, name) = split(path);
         let entry_seen_ms = || {
             let near = join(parent, self.directories.lock().get(mount, parent)?.name_near(name)?);
@@ -312,7 +312,7 @@ impl MetadataCache {
     }
 
     /// Whether the last stat in the parent of `path` found nothing at all.
-    pub fn has_found_nothing_beside(&self, mount: MountId, path: &str) -> bool {
+    pub(crate) fn has_found_nothing_beside(&self, mount: MountId, path: &str) -> bool {
         self.last_stat_beside(mount, path) == Some(Sighting::Nothing)
     }
 

@@ -233,9 +233,6 @@ fn path_of_uri(mounts: &[MountInfo], uri: &str) -> Result<Option<String>, Error>
     if location.split('/').any(|name| name == "..") {
         return Err(invalid("a URI cannot have the name `..`".to_owned()));
     }
-    let innermost = |path: &str| {
-        mounts.iter().filter(|mount| mount.store_path(path).is_some()).max_by_key(|mount| mount.path.len())
-    };
     let mut found = Vec::from_iter(mounts.iter().filter_map(|mount| {
         let folder = mount.uri.starts_with('/').then(|| ("file".to_owned(), mount.uri.as_str()));
         let (_, top) = folder.or_else(|| split_uri(&mount.uri)).filter(|(own, _)| *own == scheme)?;
@@ -243,7 +240,7 @@ fn path_of_uri(mounts: &[MountInfo], uri: &str) -> Result<Option<String>, Error>
         let rest = location.strip_prefix(top).filter(|rest| rest.is_empty() || rest.starts_with('/'));
         // `hf://` has all repositories.
         let path = join(&mount.path, if top.is_empty() && scheme != "file" { location } else { rest? });
-        (innermost(&path)?.mount == mount.mount).then_some((Reverse(top.len()), mount, path))
+        (mount_of(mounts, &path)?.mount == mount.mount).then_some((Reverse(top.len()), mount, path))
     }));
     found.sort_by_key(|(length, mount, _)| (*length, mount.read_only, &mount.path));
     match found.iter().find(|(_, other, _)| other.server() != found[0].1.server()) {

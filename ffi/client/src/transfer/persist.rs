@@ -4,7 +4,7 @@ use crate::client::AsyncClient;
 use crate::error::Error;
 use crate::paths::parse_path;
 use citius_rpc::boxed;
-use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome, Status, is_at_or_below, is_temporary_path};
+use citius_wire::{BacklogInfo, ExitCode, Operation, Outcome, Status, is_temporary_path};
 use std::time::Duration;
 
 /// The shortest and longest pause between checks for files that still await upload. Within these bounds, the pause is
@@ -165,8 +165,7 @@ impl AsyncClient {
             return Ok(false);
         }
         let mounts = self.mounts().await?;
-        let above = mounts.iter().filter(|mount| is_at_or_below(path, mount.path.trim_end_matches('/')));
-        let mount = above.max_by_key(|mount| mount.path.len());
+        let mount = crate::paths::mount_of(&mounts, path);
         Ok(mount.is_some_and(|mount| mount.holds_back && is_temporary_path(&path[mount.path.len()..])))
     }
 

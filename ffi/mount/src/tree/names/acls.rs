@@ -14,7 +14,6 @@ use citius_client::{Attributes, FileInfo, Status};
 use citius_wire::{Acl, AclChange, AclEdit, AclTag, Permissions, SETGID};
 use rustix::fs::FileType;
 use rustix::io::Errno;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -147,8 +146,8 @@ impl Vfs {
             return Ok(answer);
         }
         let asked = self.now();
-        let above = self.client().mounts().await?.into_iter().filter(|mount| Path::new(path).starts_with(&mount.path));
-        let mount = above.max_by_key(|mount| mount.path.len()).ok_or(Errno::NOENT)?;
+        let mounts = self.client().mounts().await?;
+        let mount = citius_client::mount_of(&mounts, path).ok_or(Errno::NOENT)?;
         let answer = mount.inherits_permissions
             || self.client().stat(&mount.path).await?.attributes.as_deref().is_some_and(Attributes::has_rights);
         self.nodes.lock().update(directory, |node| node.mount_has_permissions = Some((answer, asked))).map(|()| answer)
