@@ -6,6 +6,7 @@
 
 use super::Client;
 use crate::error::{Error, none_if_missing};
+use crate::paths::mount_of;
 use citius_wire::{MountInfo, PATH_BYTES_MAX, Status, shell_operand, without_file_scheme};
 use rustix::io::Errno;
 use std::cmp::Reverse;
