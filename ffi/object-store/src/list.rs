@@ -6,7 +6,7 @@
 use crate::error::{is_absent, of_source};
 use crate::store::CitiusStore;
 use chrono::DateTime;
-use citius_client::{AsyncListing, EntryKind, FileInfo, FileKey};
+use citius_client::{AsyncClient, AsyncListing, EntryKind, FileInfo, FileKey};
 use citius_wire::UPLOAD_FILE_PREFIX;
 use futures::future::try_join_all;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -24,6 +24,8 @@ struct Directory {
     location: Path,
     /// The listing in progress. `None` before the first read.
     listing: Option<AsyncListing>,
+    /// Whether a recursive listing begins here. The master then lists many directories with each request.
+    is_top: bool,
 }
 
 /// The state of a recursive listing.
@@ -37,13 +39,16 @@ struct TreeListing {
 impl CitiusStore {
     /// The objects below `prefix` that come after `offset`, in batches.
     pub(crate) fn list_tree(&self, prefix: Path, offset: Path) -> BoxStream<'static, Result<Vec<ObjectMeta>>> {
-        let tree =
-            TreeListing { store: self.clone(), offset, stack: vec![Directory { location: prefix, listing: None }] };
+        let tree = TreeListing {
+            store: self.clone(),
+            offset,
+            stack: vec![Directory { location: prefix, listing: None, is_top: true }],
+        };
         stream::try_unfold(tree, TreeListing::next_batch).boxed()
     }
 
     pub(crate) async fn list_directory(&self, prefix: Path) -> Result<ListResult> {
-        let directory = Directory { location: prefix, listing: None };
+        let directory = Directory { location: prefix, listing: None, is_top: false };
         Ok(directory.read(self, &Path::ROOT, usize::MAX).await?.0)
     }
 }
@@ -62,7 +67,7 @@ impl TreeListing {
             objects.extend(entries.objects);
             self.stack.extend(rest);
             let children = entries.common_prefixes.into_iter().rev();
-            self.stack.extend(children.map(|location| Directory { location, listing: None }));
+            self.stack.extend(children.map(|location| Directory { location, listing: None, is_top: false }));
         }
         Ok(Some((objects, self)))
     }
@@ -72,8 +77,9 @@ impl Directory {
     /// Reads up to `entries_max` entries, and keeps the objects that sort after `offset` and the subdirectories that
     /// may contain such objects. Also returns `self`, unless the listing is finished.
     async fn read(self, store: &CitiusStore, offset: &Path, entries_max: usize) -> Result<(ListResult, Option<Self>)> {
-        let Self { location, listing } = self;
-        let start = || store.client.list_from(&store.path(&location), last_skipped_name(&location, offset), None);
+        let Self { location, listing, is_top } = self;
+        let list = if is_top { AsyncClient::list_for_walk } else { AsyncClient::list_from };
+        let start = || list(&store.client, &store.path(&location), last_skipped_name(&location, offset), None);
         let mut listing = listing.map_or_else(start, Ok).map_err(|error| of_source(error, &location))?;
         let mut entries =
             ListResult { common_prefixes: Vec::new(), objects: Vec::new(), extensions: Extensions::new() };
@@ -93,7 +99,7 @@ impl Directory {
                 _ => {}
             }
         }
-        Ok((entries, Some(Self { location, listing: Some(listing) })))
+        Ok((entries, Some(Self { location, listing: Some(listing), is_top })))
     }
 }
 

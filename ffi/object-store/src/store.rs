@@ -6,7 +6,7 @@ use crate::read::read_ranges;
 use crate::upload::Upload;
 use async_trait::async_trait;
 use bytes::Bytes;
-use citius_client::{AsyncClient, EntryKind, Error, FileInfo, Status, WriteType};
+use citius_client::{AsyncClient, CALLS_IN_FLIGHT_MAX, EntryKind, Error, FileInfo, Status, WriteType};
 use core::fmt;
 use core::ops::Range;
 use futures::stream::BoxStream;
@@ -16,9 +16,6 @@ use object_store::{
     CopyMode, CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, RenameTargetMode, Result,
 };
-
-/// The most deletes that one stream has in flight.
-const DELETES_IN_FLIGHT_MAX: usize = 32;
 
 /// The files of a Citius cluster as an [`ObjectStore`]. It needs no particular async runtime, and cloning is cheap.
 ///
@@ -126,7 +123,7 @@ impl ObjectStore for CitiusStore {
                 Ok(location)
             }
         };
-        locations.map(delete).buffered(DELETES_IN_FLIGHT_MAX).boxed()
+        locations.map(delete).buffered(CALLS_IN_FLIGHT_MAX).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
