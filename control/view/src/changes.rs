@@ -27,9 +27,10 @@ impl View {
     }
 
     /// Drops the cached metadata of a file whose write the store has refused, so that the next attempt asks the store.
-    /// Also forgets which other names in its directory are missing, because another program may be writing there.
+    /// Also forgets which other names in its directory are missing, because another program may be writing there, and that
+    /// the directories above it are.
     pub fn record_refusal(&self, source: &Source, path: &NamespacePath) {
-        self.cache.changed(source.id, source.relative(path), None, self.host.now_ms());
+        self.changed(source.id, source.relative(path), None);
         self.cache.forget_gaps_around(source.id, source.relative(path));
     }
 
