@@ -36,7 +36,7 @@ pub enum Likely {
     Either,
 }
 
-/// What the cache had of a path when the store was asked about it.
+/// The cached state of a path when the store was asked about it.
 pub(crate) struct Question {
     asked: FetchStamp,
     previous: Option<Found>,

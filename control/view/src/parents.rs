@@ -8,7 +8,7 @@ use futures::future::{TryFutureExt, try_join};
 
 use crate::{AgeLimit, Found, Likely, Since, Source, View};
 
-/// What the cache says about the directories at and above a path that is about to be made.
+/// The cached state of the directories at and above a path that is about to be made.
 #[derive(Default)]
 pub struct KnownDirectories {
     /// The highest one that has just been missing.

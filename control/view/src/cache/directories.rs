@@ -67,7 +67,7 @@ impl Tree {
     }
 }
 
-/// What a stat has found.
+/// The kind of answer that a stat has got.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sighting {
     File,

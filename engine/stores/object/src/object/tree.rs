@@ -80,7 +80,7 @@ pub(super) enum Parent {
     MayVanish,
 }
 
-/// What a directory holds that is about to be deleted.
+/// The contents of a directory that is about to be deleted.
 enum Contents {
     /// It is empty, but for these keys of hidden markers, with their versions.
     OnlyHidden(Vec<(String, String)>),
