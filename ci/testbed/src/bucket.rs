@@ -174,7 +174,7 @@ pub struct Bucket {
     traffic: Traffic,
     emulated: EmulatedStore,
     has_empty_pages: bool,
-    ignores_copy_conditions: bool,
+    ignores_conditions: bool,
     hook: Arc<Hook>,
     damage_counts: Arc<DamageCounts>,
 }
@@ -200,7 +200,7 @@ impl Bucket {
             traffic: Traffic::default(),
             emulated: EmulatedStore::default(),
             has_empty_pages: false,
-            ignores_copy_conditions: false,
+            ignores_conditions: false,
             hook: Arc::new(hook),
             damage_counts: Arc::default(),
         }
@@ -218,10 +218,10 @@ impl Bucket {
         Self { has_empty_pages: true, ..self }
     }
 
-    /// Accepts and ignores the condition on the target of a copy, as MinIO does.
+    /// Accepts and ignores the conditions of deletes and on the target of a copy, as MinIO does.
     #[must_use]
-    pub fn ignoring_copy_conditions(self) -> Self {
-        Self { ignores_copy_conditions: true, ..self }
+    pub fn ignoring_conditions(self) -> Self {
+        Self { ignores_conditions: true, ..self }
     }
 
     /// Another client of the same bucket, with faults and corruption counters of its own.
@@ -435,12 +435,12 @@ impl Protocol for Bucket {
     }
 
     fn needs_probes(&self) -> bool {
-        self.ignores_copy_conditions
+        self.ignores_conditions
     }
 
     async fn probe(&self, request: ConditionalRequest, _prefix: &str) -> Result<ConditionCheck> {
         let is_copy = matches!(request, ConditionalRequest::CreatingCopy | ConditionalRequest::ReplacingCopy);
-        Ok(if is_copy && self.ignores_copy_conditions { ConditionCheck::Ignored } else { ConditionCheck::Checked })
+        Ok(if is_copy && self.ignores_conditions { ConditionCheck::Ignored } else { ConditionCheck::Checked })
     }
 
     async fn head(&self, key: &str) -> Result<Head> {
@@ -609,6 +609,10 @@ impl Protocol for Bucket {
         unless_lost(fault, key, ())
     }
 
+    async fn delete_seen(&self, key: &str, version: &str) -> Result<()> {
+        self.delete(key, (!self.ignores_conditions).then_some(version)).await
+    }
+
     async fn copy(&self, from: &str, object: &Object, to: &str, condition: &Condition) -> Result<Object> {
         let fault = self.apply_fault(Request::Copy, from).await?;
         let mut state = self.state.lock();
@@ -616,7 +620,7 @@ impl Protocol for Bucket {
         if to_etag(source.version) != object.version {
             return Err(Error::VersionChanged { path: from.to_owned() });
         }
-        state.compare(to, if self.ignores_copy_conditions { &Condition::Any } else { condition })?;
+        state.compare(to, if self.ignores_conditions { &Condition::Any } else { condition })?;
         state.put(to, source.content, source.file_id);
         unless_lost(fault, from, state.objects[to].object())
     }

@@ -98,6 +98,28 @@ async fn markers_of_other_tools_are_no_files_and_go_with_their_directories() {
     }
 }
 
+/// The other program writes after the marker was found: during the last copy, or while the parent gets its marker.
+#[tokio::test]
+async fn a_file_that_replaces_a_marker_outlives_the_directory() {
+    for moment in [Request::Put, Request::PutMarker] {
+        let bucket = Bucket::default().ignoring_conditions();
+        ["t/a", "t/a/_SUCCESS"].iter().for_each(|key| bucket.put_object(key, ""));
+        let other = bucket.clone();
+        let client = bucket.client_with_faults(move |request, _| {
+            if request == moment {
+                other.put_object("t/a", "content");
+            }
+            RequestFault::None
+        });
+        let (store, dir) = (client.mount(""), path("t/a"));
+        match moment {
+            Request::Put => drop(store.rename(&dir, &path("t/b"), &Condition::MustNotExist).await.unwrap()),
+            _ => store.delete_dir(&dir, Depth::Recursive).await.unwrap(),
+        }
+        assert_eq!((bucket.object("t/a"), bucket.object("t/a/_SUCCESS")), (Some("content".into()), None), "{moment:?}");
+    }
+}
+
 /// The object keys are chosen so that listing pages end in many different places: inside directories, and between
 /// neighbours such as a directory marker, `a-b` and `a/`.
 #[tokio::test]

@@ -231,7 +231,7 @@ fn creates_the_target(request: Request) -> bool {
 async fn rename_replaces_nothing_where_copies_ignore_conditions() {
     for len in LENGTHS {
         for (from, to, has_target) in [("d/f", "e/f", false), ("d/f", "e/f", true), ("d", "e", false)] {
-            let bucket = Bucket::default().ignoring_copy_conditions();
+            let bucket = Bucket::default().ignoring_conditions();
             bucket.put_object("d/f", vec![7; len]);
             if has_target {
                 bucket.put_object("e/f", "old");
@@ -262,7 +262,7 @@ async fn rename_by_a_write_is_finished_after_a_lost_answer() {
             Request::Put | Request::CompleteUpload => RequestFault::AnswerLost,
             _ => RequestFault::None,
         });
-        let bucket = bucket.ignoring_copy_conditions();
+        let bucket = bucket.ignoring_conditions();
         bucket.put_object("from", vec![7; len]);
         let store = bucket.mount("");
         store.rename(&path("from"), &path("to"), &Condition::MustNotExist).await.unwrap_err();

@@ -266,9 +266,9 @@ impl Inner {
     }
 
     /// Call this before deleting the entries. Once no keys remain under `dir/`, the zero-byte object `dir` would appear
-    /// as a file.
+    /// as a file. A file that has replaced a marker since it was found stays.
     pub(super) async fn delete_markers_beside(&self, markers: Vec<(String, String)>) -> Result<()> {
-        try_join_all(markers.iter().map(|(key, version)| self.protocol.delete_seen(key, version))).await.map(drop)
+        try_join_all(markers.iter().map(|(key, version)| self.delete_unless_replaced(key, version))).await.map(drop)
     }
 
     async fn find_empty_objects<const KEYS: usize>(&self, keys: [String; KEYS]) -> Result<Vec<(String, String)>> {

@@ -247,15 +247,15 @@ impl Inner {
         Ok((self.copy(&from_key, source, &to_key, &condition).await?, false))
     }
 
-    /// Deletes the version that a rename has copied. Returns `false` if the key has a newer one, whose writer counts as
-    /// having written after the rename. That is no error, because the target has changed already.
-    async fn delete_copied_version(&self, key: &str, version: &str) -> Result<bool> {
+    /// Deletes one version of a key. Returns `false` if the key has a newer one, whose writer counts as having written after
+    /// the caller's rename or deletion.
+    pub(super) async fn delete_unless_replaced(&self, key: &str, version: &str) -> Result<bool> {
         false_on_conflict(self.protocol.delete(key, Some(version)).await.map(|()| true))
     }
 
     async fn delete_source(&self, from: &StorePath, source: &Object, to: &StorePath) -> Result<()> {
         let from_key = self.object_key(from)?;
-        self.delete_copied_version(&from_key, &source.version).await?;
+        self.delete_unless_replaced(&from_key, &source.version).await?;
         self.copies.forget(&self.object_key(to)?);
         self.restore_marker(&from_key).await
     }
@@ -474,7 +474,7 @@ impl Inner {
             }
         }
         let deletes =
-            single.into_iter().map(|(key, version)| async move { self.delete_copied_version(&key, &version).await });
+            single.into_iter().map(|(key, version)| async move { self.delete_unless_replaced(&key, &version).await });
         let deleted = run_all(|| self.traffic.concurrency_limit(), deletes).await?;
         self.delete_markers(markers).await?;
         Ok(!deleted.contains(&false))
