@@ -228,6 +228,13 @@ impl MetadataCache {
         shard.entries.peek(&key as &dyn KeyParts).map(|entry| (entry.found.clone(), entry.requested_ms))
     }
 
+    /// When a file or directory was last seen at a path, unless a listing has lacked it since.
+    fn existed_ms(&self, mount: MountId, path: &str) -> Option<u64> {
+        let (key, shard) = self.locate(mount, path);
+        let entry = shard.entries.peek(&key as &dyn KeyParts)?;
+        (entry.found != Found::Nothing && !entry.is_doubted).then_some(entry.requested_ms)
+    }
+
     /// Call this before sending a request for a path, and pass the result to [`MetadataCache::keep`].
     pub(crate) fn fetch_stamp(&self, mount: MountId, path: &str, now_ms: u64) -> FetchStamp {
         FetchStamp { changes: self.locate(mount, path).1.changes, at_ms: now_ms }

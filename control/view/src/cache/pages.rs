@@ -232,8 +232,7 @@ impl MetadataCache {
         let (parent, name) = split(path);
         let entry_seen_ms = || {
             let near = join(parent, self.directories.lock().get(mount, parent)?.name_near(name)?);
-            self.fresh(mount, &near, Since::EVER).filter(|found| *found != Found::Nothing)?;
-            Some(self.last_with_time(mount, &near)?.1)
+            self.existed_ms(mount, &near)
         };
         let seen_ms = match self.last_with_time(mount, parent) {
             Some((Found::Directory { .. }, at_ms)) => Some(at_ms),
