@@ -213,6 +213,24 @@ fn a_master_that_was_paused_waits_for_its_workers() {
     writer.close().unwrap();
 }
 
+/// A write to a bucket must be published within 30 s after it was sealed, and its intent is logged in between.
+#[test]
+fn a_close_waits_for_a_master_that_is_slower_than_the_deadline_of_its_publication() {
+    let (prefix, cluster) = (Prefix::new("slow-intent"), Cluster::start(1));
+    prefix.mount_at(&cluster.master, "/bucket", "1s");
+    let client = cluster.client(Local::Never);
+    write(&client, "/bucket/first", b"opens the store", WriteType::CacheThrough);
+    let mut writer = client.create("/bucket/file", options(WriteType::CacheThrough)).unwrap();
+    writer.append(b"content").unwrap();
+    cluster.master.signal("STOP");
+    std::thread::scope(|scope| {
+        scope.spawn(|| writer.close().unwrap());
+        std::thread::sleep(Duration::from_secs(33));
+        cluster.master.signal("CONT");
+    });
+    assert_eq!(prefix.get("file").unwrap(), b"content");
+}
+
 #[test]
 fn a_worker_that_only_clients_cannot_reach_is_named() {
     let mut cluster = Cluster::start(1);

@@ -121,7 +121,7 @@ pub enum Change {
         publisher: Option<WorkerIncarnation>,
     },
     /// Records that a publisher has staged the whole file and is about to make it visible. Returns
-    /// [`Reply::Condition`].
+    /// [`Reply::Condition`]. The same publisher may send it again with a new record, which has a later deadline.
     PublishIntent {
         /// The file.
         file: FileKey,

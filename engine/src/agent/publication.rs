@@ -30,6 +30,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// How long each step of writing a file to its under-store tries to reach the master before it fails.
 pub(super) const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The least time that must be left of a write's deadline when its publication begins. A new deadline is at least 30 s away.
+const PUBLISH_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// The operations that error messages name.
 pub(super) const WRITING: &str = "writing";
@@ -310,7 +312,7 @@ impl<'a> Publication<'a> {
     /// Asks the master to log that the file is about to be published. The log entry may exist even if this call fails.
     ///
     /// Before that entry is written, the staged file gets those of its attributes that the under-store can store, and
-    /// `record` is updated to match.
+    /// `record` is updated to match. If a slow master has used up the record's deadline, a new one is logged.
     pub(super) async fn log_intent(
         &mut self,
         record: &mut StagedRecord,
@@ -323,8 +325,9 @@ impl<'a> Publication<'a> {
             staged_attributes = self.set_attributes(Box::new(likely), record).await?;
         }
         loop {
-            match self.send_intent(record, length, attributes.clone(), staged_attributes).await? {
+            match self.send_intent(record, length, attributes.clone(), staged_attributes.clone()).await? {
                 Outcome::AttributesToSet(wanted) => staged_attributes = self.set_attributes(wanted, record).await?,
+                _ if record.expires_within(PUBLISH_TIME_MIN) => *record = self.seal_again().await?,
                 outcome => return Ok(outcome),
             }
         }
@@ -346,9 +349,13 @@ impl<'a> Publication<'a> {
             }
             tracing::info!(path = self.path, %error, "cannot set attributes in the under-store; the masters keep them");
         }
-        let sealed = self.begin().await?.seal().await;
-        *record = self.relative_to_mount(sealed.map_err(|error| self.store_error(WRITING, &error))?).await?;
+        *record = self.seal_again().await?;
         Ok(set.is_ok().then_some(change))
+    }
+
+    async fn seal_again(&mut self) -> Result<StagedRecord, StepError> {
+        let sealed = self.begin().await?.seal().await;
+        self.relative_to_mount(sealed.map_err(|error| self.store_error(WRITING, &error))?).await
     }
 
     /// Sends one request to log that the file is about to be published. [`Self::log_intent`] may need more than one.

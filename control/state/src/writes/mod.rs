@@ -362,9 +362,10 @@ impl State {
         let condition =
             Reply::Condition { mount: file.mount, replaces: self.in_flight().destination_of(file).1.map(Vec::from) };
         match &self.files.write(slot).phase {
-            Phase::Intent(intent)
-                if intent.publisher == publisher && intent.record == record && file.length == length => {}
-            Phase::Intent(_) => return Err(publishing_failure(&self.namespace.path(file.inode))),
+            Phase::Intent(intent) if intent.publisher != publisher || file.length != length => {
+                return Err(publishing_failure(&self.namespace.path(file.inode)));
+            }
+            Phase::Intent(intent) if intent.record == record => {}
             _ if !self.workers.is_live(publisher) => {
                 let text = format!(
                     "{}: this incarnation of worker {} is not in the ring: register first",

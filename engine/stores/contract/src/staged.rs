@@ -324,6 +324,18 @@ impl StagedRecord {
         self.not_published_since(if error.refuses_publication() { 0 } else { steady_now_ms() })
     }
 
+    /// Whether the record has a deadline, and at most `time` is left until then.
+    pub fn expires_within(&self, time: Duration) -> bool {
+        match self.body {
+            StagedBody::Small { publish_by_ms }
+            | StagedBody::Append { publish_by_ms, .. }
+            | StagedBody::Upload { publish_by_ms: Some(publish_by_ms), .. } => {
+                Duration::from_millis(publish_by_ms.saturating_sub(steady_now_ms())) <= time
+            }
+            StagedBody::Named | StagedBody::Temp { .. } | StagedBody::Upload { publish_by_ms: None, .. } => false,
+        }
+    }
+
     /// Converts the record's deadline from this process's clock to another clock, whose current time is `now_ms`. Call
     /// this before the record leaves the process.
     pub fn exported(self, now_ms: u64) -> Self {
