@@ -216,7 +216,8 @@ fn a_copier_leaves_a_source_that_is_slow() {
     let (address, rate) = &links[slow];
     rate.store(300_000, Relaxed);
     map(copier);
-    // The slow worker must have been asked for only a small part of the file. It counts its answers before they have arrived.
+    // The copier compares its source with the owner after 2, 6 and 14 s, and on a busy machine the owner may look slow twice.
+    // By the third time the source has sent about 4.5 MiB, and has counted another 1 MiB that is in flight.
     let workers = hosts.master.client().cluster().unwrap().workers;
     let source = workers.iter().find(|worker| worker.data_address == *address).unwrap();
     assert!(source.counters.peer_read_bytes < 10 * MIB as u64 && hosts.fetches() == 0, "{source:?}");

@@ -177,6 +177,7 @@ class Watch:
 
     sent: object = None  # Counts the bytes to the store.
     requests: object = None
+    parts: object = None  # Counts the responses to parts of uploads, each after `requests` has.
     delayed: object = None  # The responses that are being delayed.
     delayed_max: object = None  # The most that were delayed at once; needs `delayed`.
     copies: object = None  # Counts the requests that copy an object.
@@ -216,7 +217,7 @@ def delayed(
         ):
             for end in client, store:
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            previous, due, is_put = None, 0.0, False
+            previous, due, is_put, is_part = None, 0.0, False, False
             while data := (source := select.select([client, store], [], [])[0][0]).recv(1 << 20):
                 if source is client and is_set(watch.refuses) and watch.refused_text in data:
                     return client.sendall(
@@ -230,10 +231,13 @@ def delayed(
                     time.sleep(0.1)
                 if source is not previous:
                     is_put = data.startswith(b"PUT ") and b"/.citius-attributes/" not in data[:4096]
+                    is_part |= is_put and b"partNumber=" in data[:4096]
                     due = time.monotonic()
                     if source is store and not data.startswith(b"HTTP/1.1 100"):
                         due += seconds
                         count(watch.requests, 1)
+                        count(watch.parts, is_part)
+                        is_part = False
                     elif b"\r\nx-amz-copy-source:" in data[:4096].lower():
                         count(watch.copies, 1)
                     elif data.startswith(b"GET ") and b"?" not in (line := data.split(b"\r")[0]):

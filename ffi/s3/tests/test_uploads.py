@@ -18,7 +18,7 @@ PART = 6 * MIB
 @pytest.fixture
 def far(cluster, endpoints, remote, direct):
     """The under-store of `direct` behind a proxy that counts, as each of the two endpoints serves it."""
-    counters = {counter: multiprocessing.Value("q") for counter in ["sent", "fetches", "requests", "hangs"]}
+    counters = {counter: multiprocessing.Value("q") for counter in ["sent", "fetches", "requests", "parts", "hangs"]}
     name = f"far-{next(NUMBERS)}"
     with servers.delayed(remote, 0.002, **counters) as proxy:
         cluster.mount(f"/{name}", proxy, hedge="off")
@@ -35,9 +35,9 @@ def unfinished(direct):
 def passed_on(far, name, place=None, **options):
     """An upload whose parts the under-store has, with those parts and its content. Both endpoints have got some."""
     upload, content = begin_upload(place or far.here, name, **options), os.urandom(3 * PART)
-    before, places = far.sent.value, {2: place or far.here, 3: place or far.there, 1: place or far.there}
+    before, places = far.parts.value, {2: place or far.here, 3: place or far.there, 1: place or far.there}
     parts = {number: part(at, upload, number, content[(number - 1) * PART :][:PART]) for number, at in places.items()}
-    wait_until(lambda: far.sent.value - before > 3 * PART)
+    wait_until(lambda: far.parts.value == before + 3)
     return upload, [parts[number] for number in sorted(parts)], content
 
 
@@ -76,7 +76,7 @@ def test_a_part_costs_one_request_and_may_have_several_blocks(far, direct) -> No
     upload, parts, content = passed_on(far, "f")
     requests, large = far.requests.value, os.urandom(70 * MIB)
     parts.append(part(far.here, upload, 4, large))
-    wait_until(lambda: far.requests.value > requests)
+    wait_until(lambda: far.parts.value == 4)
     assert far.requests.value == requests + 1
     complete(far.there, upload, parts)
     assert far.sent.value < len(content + large) + MIB
@@ -170,14 +170,15 @@ def test_an_object_gets_the_rights_that_it_has_at_the_completion(
 
 
 def test_an_upload_goes_on_after_a_crash_with_the_parts_that_the_store_has(alone, remote, direct) -> None:
-    sent, hangs, content = multiprocessing.Value("q"), multiprocessing.Value("q"), os.urandom(4 * PART)
-    with servers.delayed(remote, 0.002, sent=sent, hangs=hangs) as proxy:
+    sent, hangs, answered = [multiprocessing.Value("q") for _ in range(3)]
+    content = os.urandom(4 * PART)
+    with servers.delayed(remote, 0.002, sent=sent, hangs=hangs, parts=answered) as proxy:
         with alone() as (citius, folder):
             citius.mount("/far", proxy, hedge="off")
             place = Place(folder.variables, "far", direct.prefix)
             upload = begin_upload(place, "f")
             parts = [part(place, upload, index + 1, content[index * PART :][:PART]) for index in range(3)]
-            wait_until(lambda: sent.value > 3 * PART)
+            wait_until(lambda: answered.value == 3)
             hangs.value = 1
             parts.append(part(place, upload, 4, content[3 * PART :]))
         hangs.value = 0
