@@ -2,7 +2,7 @@
 //! unmount. The tests read the files in the store directly, and compare their contents. On read-only under-stores, all
 //! changes must be refused instead.
 
-use crate::support::{Process, flags, noise, put};
+use crate::support::{Process, flags, noise, poll, put};
 use citius_client::{BlockingDraft, CreateOptions, OpenMode, SpoolSpace, WriteType};
 use citius_testbed::SuiteResult;
 use citius_testbed::open;
@@ -104,6 +104,9 @@ impl System {
         let mut local = self.local(is_remote);
         self.check_reads(&local, &large, is_remote);
         self.check_external_changes(&local);
+        if self.store.bucket().is_some() {
+            self.check_streaming(&local);
+        }
         self.check_writes(&local);
         if self.store.bucket().is_some() {
             self.check_new_objects_of_others(&local);
@@ -212,6 +215,23 @@ impl System {
         client.write_file("/data/race/now", b"ours", CreateOptions::default()).unwrap_err();
         drop(client.persist("/data/race"));
         assert_eq!(names.map(|name| self.get(name)), names.map(|_| Some(b"theirs".to_vec())));
+    }
+
+    /// A bucket gets parts while the file is open, and the writer can still go back to the first. No other write may precede this.
+    fn check_streaming(&self, local: &Process) {
+        let (client, mut content) = (local.client(), noise(17 << 20, 8));
+        let (options, space) = (CreateOptions::default(), SpoolSpace::temporary());
+        let mut draft = BlockingDraft::open(&client, "/data/streamed", OpenMode::Create, options, space).unwrap();
+        content.chunks(1 << 20).for_each(|piece| draft.write(piece, None).unwrap());
+        poll("the bucket has 16 MiB", || match local.under_store("/data")["write_bytes"].as_u64() {
+            Some(bytes) if bytes >= 16 << 20 => Ok(()),
+            bytes => Err(format!("{bytes:?}")),
+        });
+        content[..6].copy_from_slice(b"header");
+        draft.write(b"header", Some(0)).unwrap();
+        draft.publish().unwrap();
+        assert!(self.get("streamed").unwrap() == content);
+        client.delete("/data/streamed", false).unwrap();
     }
 
     fn check_writes(&self, local: &Process) {

@@ -222,6 +222,12 @@ impl<'a> Publication<'a> {
         Ok(())
     }
 
+    /// Like [`Self::begin`], and returns the size of a part if the store is a bucket.
+    pub(super) async fn part_bytes(&mut self) -> Result<Option<u32>, StepError> {
+        self.begin().await?;
+        Ok(self.staged.as_ref().and_then(|(store, _)| Some(store.bucket()?.part_bytes())))
+    }
+
     /// Appends bytes.
     pub(super) async fn write(&mut self, piece: Piece) -> Result<(), StepError> {
         let written = self.begin_with_metadata(false).await?.write_piece(piece).await;

@@ -30,7 +30,7 @@ use crate::error::stopping;
 use crate::shard::keeps_blocks;
 use citius_rpc::{Backoff, Tokio};
 use citius_understore::{Condition, Piece, Settled, StagedBody, StagedRecord, VersionToken};
-use citius_wire::units::{PART_BYTES, SECTOR_BYTES};
+use citius_wire::units::SECTOR_BYTES;
 use citius_wire::{
     Attributes, Claims, Closing, Failure, FileKey, Operation, PUT_BYTES_MAX, Published, Status, UploadName,
     WriterAttributes, etag_of_token,
@@ -358,7 +358,8 @@ impl WrittenFile<'_> {
         let is_next =
             index == self.next_index && self.copied.is_none() && !self.has_taken_parts && self.unreported.is_none();
         let Some(staged) = self.length.checked_sub(start).filter(|_| is_next) else { return };
-        let parts_end = (length.saturating_sub(SECTOR_BYTES as u32) / PART_BYTES * PART_BYTES) as usize;
+        let Ok(Some(part_bytes)) = self.publication.part_bytes().await else { return };
+        let parts_end = (length.saturating_sub(SECTOR_BYTES as u32) / part_bytes * part_bytes) as usize;
         if staged >= parts_end as u64 {
             return;
         }
@@ -367,9 +368,6 @@ impl WrittenFile<'_> {
             Ok(bytes) => bytes,
             Err(failure) => return tracing::debug!(%failure, "cannot upload parts before their block is sealed"),
         };
-        if self.publication.begin().await.is_err() {
-            return;
-        }
         let sectors = |range| bytes.slice(range).expect("whole sectors are not verified");
         let parts_bytes = parts_end - range.start;
         let pieces = [sectors(0..parts_bytes), sectors(parts_bytes..range.len()).copied()];

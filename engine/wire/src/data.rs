@@ -215,7 +215,7 @@ pub struct Stage {
 }
 
 /// Tells the publisher how much of the next block its owner has received, so that the whole
-/// [parts](crate::units::PART_BYTES) among those bytes are uploaded before the block is sealed. The block must be written
+/// [parts](crate::Created::part_bytes) among those bytes are uploaded before the block is sealed. The block must be written
 /// with [`Write`], and no range of the file may be copied.
 ///
 /// This is a hint, and the writer can ignore the reply. The block's [`Stage`] uploads what is left, and reports any

@@ -698,6 +698,7 @@ mod tests {
         let created = Created {
             copies_within: None,
             is_tentative: false,
+            part_bytes: 0,
             is_upload_overdue: false,
             file: FileKey([1; 16]),
             place: Place(2),

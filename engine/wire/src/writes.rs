@@ -57,6 +57,9 @@ pub struct Created {
     pub copies_within: Option<MountId>,
     /// Always false. It keeps the layout that 0.2.0 reads.
     pub is_tentative: bool,
+    /// The size of the parts in which a bucket gets the file while it is written, or 0; see [`StageParts`](crate::StageParts).
+    #[rkyv(with = crate::Added<1102>)]
+    pub part_bytes: u32,
 }
 
 /// A file that is being written.

@@ -351,10 +351,11 @@ impl Intents {
             return Box::pin(self.find_new_prefixes(resolved, parent, age_limit, batch_cache)).await;
         }
         // Another create may have made the directory since this one looked for it.
-        let mut made = Vec::new();
-        if !self.resolver.has_cached_parent(path, age_limit) {
-            made = Box::pin(self.new_parents.share(&parent, self.make_parent(resolved, &parent, age_limit))).await?;
-        }
+        let made = if self.resolver.has_cached_parent(path, age_limit) {
+            Vec::new()
+        } else {
+            Box::pin(self.new_parents.share(&parent, self.make_parent(resolved, &parent, age_limit))).await?
+        };
         batch_cache.invalidate(&parent);
         Ok(made)
     }
@@ -373,7 +374,8 @@ impl Intents {
         let created = self.make_missing_directory(&**resolved.mounted.store()?, &store_path, &known).await;
         // In an object store, cache the new directory without a stat. Directories there have no modification time, so a
         // stat would tell nothing new.
-        match created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some()) {
+        let is_known = created.is_ok() && resolved.mounted.open().is_some_and(|store| store.key_prefix().is_some());
+        match is_known {
             true => self.resolver.view.record_new_directory(resolved.mounted.id, store_path.as_str(), stamp.as_ref()),
             false => self.resolver.view.changed(resolved.mounted.id, store_path.as_str(), None),
         }

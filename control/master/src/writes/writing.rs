@@ -99,16 +99,12 @@ impl Writes {
         if replaces.is_some() && !options.write_type.is_persisted_at_close() {
             check_replaceable(&resolved.mounted.store()?.capabilities(), path)?;
         }
-        if matches!(resolved.entry, PathEntry::Missing) && !self.leader.is_bucket(resolved.mounted.id) {
+        let (user, is_new) = (&principal.user, matches!(resolved.entry, PathEntry::Missing));
+        if is_new && !self.leader.is_bucket(resolved.mounted.id) {
             self.resolver.note_changed_entry(resolved.mounted.id, resolved.store_path(path));
         }
-        let is_new = matches!(resolved.entry, PathEntry::Missing);
-        let terms = options
-            .terms
-            .map(|terms| self.access.close_copy(&principal.user, path, is_new, terms.clone()))
-            .transpose()?;
-        let terms = match terms {
-            Some(terms) => Some(self.admit_link(&principal.user, terms).await?),
+        let terms = match options.terms.cloned() {
+            Some(terms) => Some(self.admit_link(user, self.access.close_copy(user, path, is_new, terms)?).await?),
             None => None,
         };
         let create = Create {
@@ -404,7 +400,7 @@ impl Writes {
             expires_ms: self.leader.now_ms() + WRITE_MS_MAX,
         };
         let is_uploaded = write_type.is_persisted_at_close() && mounted.is_remote();
-        let bucket = mounted.bucket();
+        let bucket = mounted.bucket().filter(|_| is_uploaded);
         Ok(Outcome::Created(Box::new(Created {
             file,
             place,
@@ -416,8 +412,9 @@ impl Writes {
             is_upload_overdue: write_type == WriteType::AsyncThrough && self.flusher.is_upload_overdue(path),
             is_new_file: self.leader.state(|state| state.metadata().is_new_file_with_terms(file)),
             metadata: is_uploaded.then(|| self.metadata_for_close(file)).flatten(),
-            copies_within: (is_uploaded && bucket.is_some_and(Bucket::copies_ranges)).then_some(mount),
+            copies_within: bucket.is_some_and(Bucket::copies_ranges).then_some(mount),
             is_tentative: false,
+            part_bytes: bucket.map_or(0, Bucket::part_bytes),
         })))
     }
 }

@@ -72,6 +72,9 @@ pub trait Bucket: Send + Sync {
     /// store's responses so far.
     fn copies_ranges(&self) -> bool;
 
+    /// The size of the parts of an upload of unknown length, until it is huge.
+    fn part_bytes(&self) -> u32;
+
     /// Whether the store takes parts [from any process](crate::Staged::put_part), and is not known to refuse an object of
     /// parts with these lengths. The caller sees to it that only the last is shorter than 5 MiB.
     fn joins_parts(&self, lengths: &[u64]) -> bool;

@@ -3,7 +3,7 @@
 //! A worker cannot read a block while the writer maps it. So the first block goes over the socket, and so does each block
 //! after a slow one. A fast writer still maps its later blocks: that saves a copy, and delays their upload only briefly.
 
-use citius_wire::units::{PART_BYTES, SECTOR_BYTES};
+use citius_wire::units::SECTOR_BYTES;
 use std::time::{Duration, Instant};
 
 /// A writer that fills a block within this time maps the next one.
@@ -31,8 +31,8 @@ impl EarlyParts {
     }
 
     /// Records that the block has `filled` bytes, and returns whether that completes a part. See `StageParts::length`.
-    pub(super) fn advance(&mut self, filled: u32) -> bool {
-        let parts = filled.saturating_sub(SECTOR_BYTES as u32) / PART_BYTES;
+    pub(super) fn advance(&mut self, filled: u32, part_bytes: u32) -> bool {
+        let parts = filled.saturating_sub(SECTOR_BYTES as u32) / part_bytes;
         core::mem::replace(&mut self.reported, parts) < parts
     }
 }
@@ -40,6 +40,7 @@ impl EarlyParts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use citius_wire::units::PART_BYTES;
 
     #[test]
     fn only_a_block_after_a_fast_one_is_mapped() {
@@ -52,6 +53,6 @@ mod tests {
     fn a_part_is_reported_once_when_a_sector_follows_it() {
         let mut parts = EarlyParts::default();
         let filled = [1, PART_BYTES + 4095, PART_BYTES + 4096, 2 * PART_BYTES, 5 * PART_BYTES];
-        assert_eq!(filled.map(|filled| parts.advance(filled)), [false, false, true, false, true]);
+        assert_eq!(filled.map(|filled| parts.advance(filled, PART_BYTES)), [false, false, true, false, true]);
     }
 }

@@ -234,6 +234,10 @@ impl Bucket for Inner {
         self.protocol.copies_ranges()
     }
 
+    fn part_bytes(&self) -> u32 {
+        self.protocol.rules().part_bytes as u32
+    }
+
     fn joins_parts(&self, lengths: &[u64]) -> bool {
         self.protocol.takes_parts_twice() && super::write::can_join(&self.protocol.rules(), lengths)
     }

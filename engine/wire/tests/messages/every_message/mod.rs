@@ -642,6 +642,7 @@ pub(crate) fn outcomes() -> Vec<Outcome> {
         Outcome::Created(Box::new(Created {
             copies_within: None,
             is_tentative: false,
+            part_bytes: 0,
             is_upload_overdue: false,
             file: FileKey([6; 16]),
             place: Place(77),

@@ -18,9 +18,9 @@ const BLOCK: u64 = BLOCK_BYTES_DEFAULT as u64;
 
 impl AsyncWriter {
     /// Records that sent bytes change, and returns true, if that is cheaper than a new writer: the upload has begun, and
-    /// goes to a bucket that handles parts one by one. Call [`AsyncWriter::send_changes`] before the close.
+    /// goes to a bucket. Call [`AsyncWriter::send_changes`] before the close.
     pub(crate) fn note_change(&mut self, range: Range<u64>) -> bool {
-        let can_change = self.has_begun_upload() && self.has_replaceable_parts();
+        let can_change = self.has_begun_upload() && self.has_parts();
         if can_change {
             self.changed_pages.extend((range.start / PAGE * PAGE..range.end.min(self.length)).step_by(PAGE_BYTES));
             self.reused.has_any = true;

@@ -167,17 +167,15 @@ impl AsyncWriter {
         Ok(())
     }
 
-    /// Whether the file goes to a bucket that handles parts one by one, so that a part can be sent again.
-    pub(super) fn has_replaceable_parts(&self) -> bool {
-        self.created.write_type.is_persisted_at_close()
-            && self.created.copies_within.is_some()
-            && self.created.block_bytes == BLOCK_BYTES_DEFAULT
+    /// Whether the file goes to a bucket in parts, none of which spans two blocks.
+    pub(super) fn has_parts(&self) -> bool {
+        self.created.part_bytes > 0 && self.created.block_bytes == BLOCK_BYTES_DEFAULT
     }
 
     /// Whether parts are uploaded before their block is sealed. After a copied range they no longer begin at multiples of
     /// their size.
     fn uploads_parts_early(&self) -> bool {
-        self.has_replaceable_parts() && !self.reused.has_any && self.length < EARLY_PARTS_LENGTH_MAX
+        self.has_parts() && !self.reused.has_any && self.length < EARLY_PARTS_LENGTH_MAX
     }
 
     /// Whether the bucket may have bytes of the file.
@@ -192,7 +190,11 @@ impl AsyncWriter {
         let Self { client, routes, created, copies, early_parts, publisher, index, .. } = self;
         let target = Target { client, routes, created };
         let [block] = &mut copies[..] else { return Ok(()) };
-        if !is_early || block.is_mapped() || target.is_crowded() || !early_parts.advance(block.filled()) {
+        if !is_early
+            || block.is_mapped()
+            || target.is_crowded()
+            || !early_parts.advance(block.filled(), created.part_bytes)
+        {
             return Ok(());
         }
         block.flush(client, deadline).await?;

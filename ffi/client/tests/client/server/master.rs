@@ -130,6 +130,7 @@ impl State {
                 Ok(Outcome::Created(Box::new(Created {
                     copies_within: None,
                     is_tentative: false,
+                    part_bytes: 0,
                     is_upload_overdue: false,
                     file,
                     place,
