@@ -309,6 +309,14 @@ fn lifecycle_on_a_directory_bucket() {
     System::new(Runtime::new().unwrap(), server.mount("day")).lifecycle(true);
 }
 
+/// Its parts are larger than those of other stores.
+#[test]
+fn r2_gets_parts_before_the_close() {
+    let server = StandIn::start(Service::R2).unwrap();
+    let system = System::new(Runtime::new().unwrap(), server.mount("day"));
+    system.check_streaming(&system.local(true));
+}
+
 /// An append in place has no id, so after a lost answer it may be ours or another program's.
 #[test]
 fn append_to_a_directory_bucket_is_never_repeated() {
