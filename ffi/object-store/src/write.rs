@@ -23,17 +23,10 @@ impl CitiusStore {
             PutMode::Update(version) => (true, expected(version)?),
         };
         let explain = |error| failed_update(error, replaces);
-        let write = async || {
-            let mut writer = self.create(&self.path(location), overwrite, replaces).await.map_err(explain)?;
-            append(&mut writer, payload).await?;
-            writer.close().await.map_err(|error| explain(exclusive_conflict(error, overwrite)))
-        };
-        let written = match write().await {
-            // Another program has just written the object. The master has learned that from the store's refusal.
-            Err(error) if error.status() == Status::Conflict => write().await,
-            written => written,
-        };
-        Ok(put_result(Some(written?.version)))
+        let mut writer = self.create(&self.path(location), overwrite, replaces).await.map_err(explain)?;
+        append(&mut writer, payload).await?;
+        let written = writer.close().await.map_err(|error| explain(exclusive_conflict(error, overwrite)))?;
+        Ok(put_result(Some(written.version)))
     }
 
     pub(crate) async fn copy_object(&self, from: &Path, to: &Path, overwrite: bool) -> Result<()> {

@@ -39,21 +39,6 @@ async fn concurrent_puts_take_turns_and_one_creates_or_updates() {
 }
 
 #[tokio::test]
-async fn a_put_replaces_an_object_that_another_program_writes_meanwhile() {
-    let server = Server::start();
-    let store = server.store().await;
-    store.put(&Path::from("first"), "connects".into()).await.unwrap();
-    let location = Path::from("file");
-    let mut put = store.put_opts(&location, "ours".into(), PutMode::Overwrite.into());
-    // The first poll sends the create. The content follows only with the next one.
-    assert!(futures::poll!(&mut put).is_pending());
-    std::thread::sleep(Duration::from_millis(300));
-    std::fs::write(server.stored("file"), "theirs").unwrap();
-    put.await.unwrap();
-    assert_eq!(std::fs::read(server.stored("file")).unwrap(), b"ours");
-}
-
-#[tokio::test]
 async fn a_put_does_not_report_an_unfinished_upload_as_an_object() {
     let server = Server::start();
     let store = server.store().await;
