@@ -27,6 +27,22 @@ fn path(name: &str) -> StorePath {
     StorePath::parse(name).unwrap()
 }
 
+/// Waits until the MiB that the store has acknowledged meet a condition.
+fn wait_for_uploaded(local: &Process, is_met: impl Fn(usize) -> bool) {
+    poll("the store has the expected bytes", || {
+        let mib = local.under_store("/data")["write_bytes"].as_u64().unwrap_or_default() as usize >> 20;
+        if is_met(mib) { Ok(()) } else { Err(format!("{mib} MiB")) }
+    });
+}
+
+/// Checks that a change of the first bytes sends only one part again. A part that was hedged could not be replaced.
+fn check_replaced_part(spec: MountSpec, part_mib: usize) {
+    let system = System::new(Runtime::new().unwrap(), spec.option("hedge", "off"));
+    let local = system.local(true);
+    system.check_streaming(&local, 33);
+    wait_for_uploaded(&local, |uploaded| uploaded == 33 + part_mib);
+}
+
 impl System {
     /// Starts a server, and returns it with its mount.
     fn start<S>(start: impl Future<Output = std::io::Result<S>>, spec: impl FnOnce(&S) -> MountSpec) -> (S, Self) {
@@ -105,7 +121,7 @@ impl System {
         self.check_reads(&local, &large, is_remote);
         self.check_external_changes(&local);
         if self.store.bucket().is_some() {
-            self.check_streaming(&local);
+            self.check_streaming(&local, 17);
         }
         self.check_writes(&local);
         if self.store.bucket().is_some() {
@@ -218,15 +234,12 @@ impl System {
     }
 
     /// A bucket gets parts while the file is open, and the writer can still go back to the first. No other write may precede this.
-    fn check_streaming(&self, local: &Process) {
-        let (client, mut content) = (local.client(), noise(17 << 20, 8));
+    fn check_streaming(&self, local: &Process, mib: usize) {
+        let (client, mut content) = (local.client(), noise(mib << 20, 8));
         let (options, space) = (CreateOptions::default(), SpoolSpace::temporary());
         let mut draft = BlockingDraft::open(&client, "/data/streamed", OpenMode::Create, options, space).unwrap();
         content.chunks(1 << 20).for_each(|piece| draft.write(piece, None).unwrap());
-        poll("the bucket has 16 MiB", || match local.under_store("/data")["write_bytes"].as_u64() {
-            Some(bytes) if bytes >= 16 << 20 => Ok(()),
-            bytes => Err(format!("{bytes:?}")),
-        });
+        wait_for_uploaded(local, |uploaded| uploaded >= mib - 1);
         content[..6].copy_from_slice(b"header");
         draft.write(b"header", Some(0)).unwrap();
         draft.publish().unwrap();
@@ -309,12 +322,10 @@ fn lifecycle_on_a_directory_bucket() {
     System::new(Runtime::new().unwrap(), server.mount("day")).lifecycle(true);
 }
 
-/// Its parts are larger than those of other stores.
 #[test]
-fn r2_gets_parts_before_the_close() {
+fn r2_gets_only_a_changed_part_again() {
     let server = StandIn::start(Service::R2).unwrap();
-    let system = System::new(Runtime::new().unwrap(), server.mount("day"));
-    system.check_streaming(&system.local(true));
+    check_replaced_part(server.mount("day"), 16);
 }
 
 /// An append in place has no id, so after a lost answer it may be ours or another program's.
@@ -549,6 +560,12 @@ mod more {
     fn lifecycle_on_oss() {
         let (server, system) = System::start(Emulator::start(Dialect::Oss), |server| server.mount("day"));
         system.run_lifecycle("oss", &format!("stand-in before SeaweedFS {}", server.version()), true);
+    }
+
+    #[test]
+    fn azure_gets_only_a_changed_part_again() {
+        let (_server, system) = System::start(Azurite::start(), |server| server.mount("day"));
+        check_replaced_part(system.spec, 8);
     }
 
     #[test]
